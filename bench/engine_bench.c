@@ -68,7 +68,7 @@ static void clone_stream(struct program *program, uint32_t count, bool is_string
     struct program_operator *operators = mem_zalloc_array((size_t)count * 2, sizeof *operators);
     struct predicate *predicates = mem_zalloc_array(count, sizeof *predicates);
     struct constant *constants = mem_zalloc_array(count, sizeof *constants);
-    struct program_feed *feeds = mem_zalloc_array(count, sizeof *feeds);
+    struct program_consumer *consumers = mem_zalloc_array(count, sizeof *consumers);
     INVARIANT(program->streams_count == 1 && program->predicates_count == 1 &&
               program->streams[0].operators_count <= 2);
     for (uint32_t i = 0; i < count; i++) {
@@ -83,11 +83,11 @@ static void clone_stream(struct program *program, uint32_t count, bool is_string
         memcpy(&operators[2 * i], streams[i].operators, streams[i].operators_count * sizeof *operators);
         operators[2 * i].predicate = i;
         streams[i].operators = &operators[2 * i];
-        feeds[i] = (struct program_feed){.stream = i};
+        consumers[i] = (struct program_consumer){.stream = i};
     }
     struct program_type *type = (struct program_type *)(uintptr_t)&program->types[0];
-    type->feeds = feeds;
-    type->feeds_count = count;
+    type->consumers = consumers;
+    type->consumers_count = count;
     program->streams = streams;
     program->streams_count = count;
     program->predicates = predicates;

@@ -164,7 +164,7 @@ int backup_create(uv_loop_t *loop, struct control *control, const char *passphra
 }
 
 /* ---- Reading the configuration ---- */
-struct saved_state {
+struct archived_state {
     struct backup_copy copy;
     uint32_t parts_found; /* Fewer than copy.parts if the export failed. */
     uint64_t bytes;
@@ -174,7 +174,7 @@ struct backup { /* A backup that is being read. */
     struct header header;
     struct control *control; /* NULL if the backup is encrypted and no passphrase was given. */
     struct archive_key key; /* Valid if the backup is encrypted and `control` is set. */
-    struct map states; /* Maps pipeline ids to struct saved_state. */
+    struct map states; /* Maps pipeline ids to struct archived_state. */
 };
 
 static void backup_free(struct backup *backup)
@@ -287,11 +287,11 @@ static int read_frame(struct archive *archive, enum archive_frame *kind, struct 
 }
 
 /* Returns NULL if the description is invalid. Sets *id, which is used in file names. */
-static struct saved_state *add_state(struct backup *backup, struct bytes description, struct text_builder *id)
+static struct archived_state *add_state(struct backup *backup, struct bytes description, struct text_builder *id)
 {
     struct json *json = NULL;
     if (json_parse(&json, text_slice((const char *)description.data, description.length), NULL) != 0) return NULL;
-    struct saved_state *state = mem_zalloc(sizeof *state);
+    struct archived_state *state = mem_zalloc(sizeof *state);
     state->copy = (struct backup_copy){.parts = (uint32_t)json_u64_or(json, "parts", 0),
                                        .epoch = json_u64_or(json, "epoch", 0),
                                        .index = json_u64_or(json, "index", 0),
@@ -318,7 +318,7 @@ static int read_states(struct backup *backup, struct archive archive, const char
 {
     OWNED(bytes_buffer) frame = {0};
     OWNED(text_builder) id = {0};
-    struct saved_state *state = NULL;
+    struct archived_state *state = NULL;
     enum archive_frame kind;
     int rc;
     while ((rc = read_frame(&archive, &kind, &frame, why)) == 0 && kind != ARCHIVE_END) {
@@ -335,9 +335,9 @@ static int read_states(struct backup *backup, struct archive archive, const char
 }
 
 /* Returns NULL unless the backup has the complete state of the instance. */
-static const struct saved_state *find_state(const struct backup *backup, const struct instance *instance)
+static const struct archived_state *find_state(const struct backup *backup, const struct instance *instance)
 {
-    const struct saved_state *state = map_get_cstr(&backup->states, instance->pipeline_id);
+    const struct archived_state *state = map_get_cstr(&backup->states, instance->pipeline_id);
     return state != NULL && state->parts_found == state->copy.parts ? state : NULL;
 }
 
@@ -363,11 +363,11 @@ static void put_configuration(struct json_writer *w, const struct control *c)
 /* The state of a shared feed's members is in that of their carrier. */
 static bool has_own_state(const struct instance *instance)
 {
-    if (instance->reshard != RESHARD_NONE) return instance->is_stateful;
+    if (instance->reshard != RESHARD_NONE) return instance->has_feed;
     return !instance_is_member(instance) && (copies_are_needed(instance) || instance->copies.backup.is_chosen);
 }
 
-static void put_state(struct json_writer *w, const struct instance *instance, const struct saved_state *state)
+static void put_state(struct json_writer *w, const struct instance *instance, const struct archived_state *state)
 {
     OWNED(text_builder) names = {0};
     const struct instance *pipeline;
@@ -444,7 +444,7 @@ static int restore_configuration(const struct backup *backup, const char *data_d
     control_move_to_new_cluster(control, id, clock_wall_ms());
     MAP_EACH (entry, &control->instances) {
         struct instance *instance = entry->value;
-        const struct saved_state *state = find_state(backup, instance);
+        const struct archived_state *state = find_state(backup, instance);
         if (state != NULL) instance->copies.backup = state->copy;
     }
     control_snapshot(control, &snapshot);

@@ -173,7 +173,7 @@ static void on_sessions(void *self)
     node_wake(node);
 }
 
-static void on_reconciled(void *self, const struct reconciliation *done)
+static void on_reconciled(void *self, const struct plan_stats *done)
 {
     struct api *api = ((struct node *)self)->api;
     api->has_reconciled = true;

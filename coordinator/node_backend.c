@@ -44,7 +44,7 @@ static size_t peers(void *self, struct replog_peer_status *out, size_t out_max)
 static const char *address(void *self, uint32_t node_id)
 {
     const struct node *node = self;
-    const struct member *member = control_member(node->control, node_id);
+    const struct cluster_member *member = control_member(node->control, node_id);
     if (member != NULL && member->address != NULL) return member->address;
     for (uint32_t i = 0; i < node->config.peers_count; i++)
         if (node->config.peers[i].id == node_id) return node->config.peers[i].url;

@@ -24,7 +24,7 @@ static void on_member_put(void *arg, int status, int result)
 
 static void put_own_member(struct node *node)
 {
-    const struct member *known = control_member(node->control, node->config.id);
+    const struct cluster_member *known = control_member(node->control, node->config.id);
     const char *raft_address = node->config.raft_address;
     bool is_known = known != NULL && is_same(known->address, node->backend.own_url) &&
                     is_same(known->version, version_text()) && is_same(known->raft_address, raft_address);

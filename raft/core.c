@@ -78,9 +78,9 @@ static struct core_follower *follower_of(struct core *core, raft_id id)
 
 static bool has_lost_entries(struct core *core)
 {
-    struct log_position *acknowledged = &core->options.acknowledged;
+    struct entry_position *acknowledged = &core->options.acknowledged;
     if (!log_position_is_before(log_content_at(&core->log, core->stored_index), *acknowledged))
-        *acknowledged = (struct log_position){0};
+        *acknowledged = (struct entry_position){0};
     return acknowledged->index != 0;
 }
 
@@ -101,7 +101,7 @@ static void set_vote(struct core *core, raft_term term, raft_id vote)
 /* True for a response to a commit notification that acknowledges nothing new. */
 static bool is_redundant(struct core *core, const struct raft_append_entries_result *result)
 {
-    struct log_position position = {.term = result->term, .index = result->last_log_index};
+    struct entry_position position = {.term = result->term, .index = result->last_log_index};
     if (result->rejected != 0) return false;
     if (core->is_commit_only && !log_position_is_before(core->confirmed, position)) return true;
     core->confirmed = position;
@@ -181,7 +181,7 @@ static struct raft_snapshot_metadata copy_of_snapshot(const struct core *core)
 static void install(struct core *core, struct raft_snapshot *snapshot)
 {
     truncate_log(core, 0);
-    core->log.before = (struct log_position){.term = snapshot->term, .index = snapshot->index};
+    core->log.before = (struct entry_position){.term = snapshot->term, .index = snapshot->index};
     core->is_installing = true;
     set_snapshot(core, snapshot);
     core->options.io.install(core->options.io.self, snapshot);
@@ -256,7 +256,7 @@ static struct raft_message empty_response(const struct core *core, raft_id peer)
 
 /* ---- Follower ---- */
 
-static void skip_entries(struct raft_append_entries *request, struct log_position to)
+static void skip_entries(struct raft_append_entries *request, struct entry_position to)
 {
     raft_index distance = to.index - request->prev_log_index;
     unsigned count = distance < request->n_entries ? (unsigned)distance : request->n_entries;
@@ -294,8 +294,8 @@ static void receive_entries(struct core *core, raft_id from, struct raft_append_
             if (part.entries[i].type == RAFT_CHANGE) part.n_entries = i;
         deliver_entries(core, from, part);
         if (part.n_entries > 0)
-            skip_entries(&rest, (struct log_position){.term = part.entries[part.n_entries - 1].term,
-                                                      .index = part.prev_log_index + part.n_entries});
+            skip_entries(&rest, (struct entry_position){.term = part.entries[part.n_entries - 1].term,
+                                                        .index = part.prev_log_index + part.n_entries});
     } while (rest.n_entries > 0);
 }
 
@@ -324,7 +324,7 @@ static void receive_from_leader(struct core *core, struct raft_message *message,
  * need its vote (section 4.1). */
 static void vote_as_nonvoter(struct core *core, raft_id candidate, const struct raft_request_vote *request)
 {
-    struct log_position theirs = {.term = request->last_log_term, .index = request->last_log_index};
+    struct entry_position theirs = {.term = request->last_log_term, .index = request->last_log_index};
     if (!request->disrupt_leader || request->term < core->term || core->is_installing ||
         log_position_is_before(theirs, log_content_at(&core->log, core_last_index(core))))
         return;

@@ -18,7 +18,7 @@ struct core_io {
     /* Stores the term and vote durably before it returns. After a failure, `send` must drop all messages. */
     void (*store_vote)(void *self, raft_term term, raft_id vote);
     /* Starts writing borrowed entries, which replace all entries after `before`. Report it with core_appended. */
-    void (*append)(void *self, struct log_position before, const struct raft_entry *entries, unsigned count);
+    void (*append)(void *self, struct entry_position before, const struct raft_entry *entries, unsigned count);
     /* Takes a snapshot from the leader and starts replacing the log with it. Report it with core_installed. */
     void (*install)(void *self, struct raft_snapshot *snapshot);
     /* Sends a borrowed message. InstallSnapshot has only a term. The callback must add the newest snapshot. */
@@ -32,7 +32,7 @@ struct core_options {
     unsigned seed;
     /* The last position that this node acknowledged before it restarted. Until the log reaches it again, the node
      * neither votes nor starts an election, because the missing entries may no longer be stored on a majority. */
-    struct log_position acknowledged;
+    struct entry_position acknowledged;
     struct core_io io;
 };
 
@@ -68,7 +68,7 @@ struct core { /* A zeroed struct is a node that has not started. */
     /* Number of appends in flight. The oldest `stale_appends` of them were truncated after `stale_index`. */
     unsigned appends, stale_appends;
     raft_index stale_index;
-    struct log_position confirmed; /* The leader's term and the index in the last successful response to it. */
+    struct entry_position confirmed; /* The leader's term and the index in the last successful response to it. */
     bool is_commit_only; /* The message being handled only advances the commit index. */
     struct core_follower followers[LIMIT_RAFT_NODES_MAX + 1];
 };

@@ -245,7 +245,7 @@ int directory_open(struct directory *d, const char *path, uint32_t id, struct te
 struct copies {
     struct log_copy log, mirror;
     struct log_copy *best;
-    struct log_position acknowledged; /* The highest position that either copy has recorded. */
+    struct entry_position acknowledged; /* The highest position that either copy has recorded. */
     bool has_mirror;
     struct text_builder damage;
 };

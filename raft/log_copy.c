@@ -81,11 +81,11 @@ void log_copy_free(struct log_copy *copy)
 /* Writes the entries that follow the snapshot. Followers that need earlier entries receive the snapshot instead. */
 static int write_entries(struct log_store *store, const struct log_loaded *loaded, struct text_builder *why)
 {
-    struct log_position before = {0};
+    struct entry_position before = {0};
     if (loaded->snapshot != NULL)
-        before = (struct log_position){.term = loaded->snapshot->term, .index = loaded->snapshot->index};
+        before = (struct entry_position){.term = loaded->snapshot->term, .index = loaded->snapshot->index};
     size_t known = before.index > loaded->log.before.index ? before.index - loaded->log.before.index : 0;
-    struct log_position last = before;
+    struct entry_position last = before;
     if (known < loaded->log.count) {
         last = log_content_at(&loaded->log, loaded->log.before.index + loaded->log.count);
         log_files_add(&store->log, before, loaded->log.entries + known, (unsigned)(loaded->log.count - known));

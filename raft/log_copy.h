@@ -7,7 +7,7 @@
 struct log_copy { /* A zeroed struct is empty. */
     struct log_loaded loaded; /* The part that precedes any damage. */
     uint64_t node;
-    struct log_position last, acknowledged; /* See struct log_store. */
+    struct entry_position last, acknowledged; /* See struct log_store. */
     unsigned members; /* In the last readable configuration, or 0. */
     bool has_vote; /* The vote file is readable, so `acknowledged` and the vote are known. */
     bool has_io_error; /* The copy may be intact, but cannot be read now. It is then empty. */

@@ -20,7 +20,7 @@ struct header {
     uint64_t magic;
     uint64_t node;
     uint64_t sequence; /* Segments are read in this order. */
-    struct log_position before; /* Position of the entry that precedes the segment. */
+    struct entry_position before; /* Position of the entry that precedes the segment. */
     uint32_t seed;
     uint32_t batch; /* Batch number of the first record. */
     uint32_t is_reset; /* If set, entries in older segments are ignored. */
@@ -91,7 +91,8 @@ static void add_segment(struct log_files *f, struct log_segment segment)
 }
 
 /* Starts a new segment. Its header is synced together with the first batch. */
-static int start_segment(struct log_files *f, struct log_position before, size_t needed_bytes, struct text_builder *why)
+static int start_segment(struct log_files *f, struct entry_position before, size_t needed_bytes,
+                         struct text_builder *why)
 {
     uint64_t number = f->spare_number, bytes = f->size;
     int file = f->spare;
@@ -128,7 +129,7 @@ static int start_segment(struct log_files *f, struct log_position before, size_t
     return rc == 0 ? 0 : disk_error(why, "write", name, rc);
 }
 
-void log_files_add(struct log_files *f, struct log_position before, const struct raft_entry *entries, unsigned count)
+void log_files_add(struct log_files *f, struct entry_position before, const struct raft_entry *entries, unsigned count)
 {
     /* The pending entries were replaced before they were written. */
     if (before.index < f->out_before.index) f->out.length = 0;
@@ -187,7 +188,7 @@ int log_files_flush(struct log_files *f, struct text_builder *why)
     return 0;
 }
 
-int log_files_reset(struct log_files *f, struct log_position at, struct text_builder *why)
+int log_files_reset(struct log_files *f, struct entry_position at, struct text_builder *why)
 {
     f->is_reset_due = true;
     int rc = start_segment(f, at, 0, why);
@@ -223,11 +224,11 @@ void log_content_truncate(struct log_content *c, uint64_t from_index)
     while (c->count > 0 && c->before.index + c->count >= from_index) free(c->entries[--c->count].buf.base);
 }
 
-struct log_position log_content_at(const struct log_content *c, uint64_t index)
+struct entry_position log_content_at(const struct log_content *c, uint64_t index)
 {
     if (index == c->before.index) return c->before;
     bool is_in = index > c->before.index && index <= c->before.index + c->count;
-    return (struct log_position){.term = is_in ? c->entries[index - c->before.index - 1].term : 0, .index = index};
+    return (struct entry_position){.term = is_in ? c->entries[index - c->before.index - 1].term : 0, .index = index};
 }
 
 void log_content_add(struct log_content *c, raft_term term, enum raft_entry_type type, struct bytes payload)
@@ -305,7 +306,7 @@ static bool attach_segment(struct log_content *c, const struct header *header, u
 
 /* Reads a segment's records into *out. Returns the number of bytes of the file to keep. */
 static size_t read_records(struct bytes file, const char *name, const struct header *header, struct log_content *out,
-                           struct log_position *known_written, struct text_builder *problems)
+                           struct entry_position *known_written, struct text_builder *problems)
 {
     struct record record;
     uint32_t batch = header->batch - 1;
@@ -319,7 +320,7 @@ static size_t read_records(struct bytes file, const char *name, const struct hea
     bool is_damaged = false;
     for (size_t later = at; later + sizeof record <= file.length; later += 8) {
         if (!record_at(file, later, header->seed, &record) || record.batch < batch + 2) continue;
-        struct log_position position = {.term = record.term, .index = record.index};
+        struct entry_position position = {.term = record.term, .index = record.index};
         if (log_position_is_before(*known_written, position)) *known_written = position;
         is_damaged = true;
     }
@@ -389,7 +390,7 @@ static int trim_segment(const struct log_files *f, const char *name, size_t used
 }
 
 static int read_file(struct log_files *f, const struct found *found, uint64_t snapshot_index, struct log_content *out,
-                     struct log_position *known_written, struct text_builder *problems)
+                     struct entry_position *known_written, struct text_builder *problems)
 {
     OWNED(bytes_buffer) content = {0};
     char name[NAME_BYTES];
@@ -410,7 +411,7 @@ static int read_file(struct log_files *f, const struct found *found, uint64_t sn
 }
 
 int log_files_read(struct log_files *f, uint64_t snapshot_index, struct log_content *out,
-                   struct log_position *known_written, struct text_builder *problems)
+                   struct entry_position *known_written, struct text_builder *problems)
 {
     OWNED(disk_numbers) numbers = {0};
     size_t count = 0;

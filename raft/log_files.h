@@ -25,7 +25,7 @@
 
 struct log_segment {
     uint64_t number; /* The N in the file name. */
-    struct log_position before; /* Position of the entry that precedes the segment. */
+    struct entry_position before; /* Position of the entry that precedes the segment. */
 };
 
 struct log_files { /* Initialize with log_files_init. */
@@ -43,13 +43,13 @@ struct log_files { /* Initialize with log_files_init. */
     _Atomic uint64_t next_number; /* Number for the next file name. Incremented from several threads. */
     bool is_reset_due; /* The next entry does not continue the log on disk, so older segments must be ignored. */
     struct bytes_buffer out; /* Records of the pending batch. */
-    struct log_position out_before; /* Position of the entry that precedes the pending batch. */
+    struct entry_position out_before; /* Position of the entry that precedes the pending batch. */
     int spare; /* Handle of the next preallocated segment, or -1. */
     uint64_t spare_number;
 };
 
 struct log_content { /* Consecutive entries in memory. Owns their payloads. A zeroed struct is empty. */
-    struct log_position before; /* Position that precedes entries[0]. */
+    struct entry_position before; /* Position that precedes entries[0]. */
     struct raft_entry *entries;
     size_t count, capacity;
 };
@@ -63,7 +63,7 @@ void log_files_free(struct log_files *files);
  * *known_written is raised to the last position known to have been written. Returns 0, or ERR_IO with a message in
  * *problems. */
 MUST_CHECK int log_files_read(struct log_files *files, uint64_t snapshot_index, struct log_content *out,
-                              struct log_position *known_written, struct text_builder *problems);
+                              struct entry_position *known_written, struct text_builder *problems);
 /* Reports that entries are missing before the first segment (`is_at_start`) or after the last one. Use this when there
  * is no visible damage because a file was truncated, zeroed or deleted. */
 void log_files_report_missing(const struct log_files *files, bool is_at_start, struct text_builder *problems);
@@ -72,19 +72,19 @@ void log_files_report_missing(const struct log_files *files, bool is_at_start, s
 void log_files_scan(const struct disk *disk, void (*visit)(void *arg, uint64_t index, const struct raft_entry *entry),
                     void *arg);
 /* Returns the position of the entry at `index`. The term is 0 if the index is out of range. */
-struct log_position log_content_at(const struct log_content *content, uint64_t index);
+struct entry_position log_content_at(const struct log_content *content, uint64_t index);
 void log_content_add(struct log_content *content, raft_term term, enum raft_entry_type type, struct bytes payload);
 void log_content_truncate(struct log_content *content, uint64_t from_index);
 void log_content_drop(struct log_content *content, uint64_t index); /* Removes the entries up to `index`. */
 void log_content_free(struct log_content *content);
 
 /* Adds entries to the batch that the next flush writes. `before` is the position that precedes them. */
-void log_files_add(struct log_files *files, struct log_position before, const struct raft_entry *entries,
+void log_files_add(struct log_files *files, struct entry_position before, const struct raft_entry *entries,
                    unsigned count);
 /* Writes and syncs the pending batch. Returns 0 or ERR_IO. */
 MUST_CHECK int log_files_flush(struct log_files *files, struct text_builder *why);
 /* Starts an empty log after a snapshot that ends at `at`. Returns 0 or ERR_IO. */
-MUST_CHECK int log_files_reset(struct log_files *files, struct log_position at, struct text_builder *why);
+MUST_CHECK int log_files_reset(struct log_files *files, struct entry_position at, struct text_builder *why);
 /* Removes segments that contain no entries after `index`. Returns 0 or ERR_IO. */
 MUST_CHECK int log_files_drop(struct log_files *files, uint64_t index, struct text_builder *why);
 /* Returns the lowest number of a closed segment above `number`, or 0 if there is none. */

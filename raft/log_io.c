@@ -20,7 +20,7 @@ struct job { /* One operation in a write batch. */
     enum job_kind kind;
     /* The position that precedes the entries, and that of the last entry. For JOB_REPLACE, `last` is the snapshot
      * position. */
-    struct log_position before, last;
+    struct entry_position before, last;
     /* For JOB_DROP, the last entry that may be removed. For JOB_CHECK, the previously checked segment on input and the
      * next segment on output. */
     uint64_t index;
@@ -30,7 +30,7 @@ struct job { /* One operation in a write batch. */
     struct raft_entry entries[]; /* Followed by their payloads. */
 };
 
-struct queue {
+struct job_queue {
     struct job *first, **end;
 };
 
@@ -75,7 +75,7 @@ struct log_io {
     struct work mark_work;
     int mark_status;
     bool is_syncing_mark;
-    struct queue todo; /* Jobs for the next batch. */
+    struct job_queue todo; /* Jobs for the next batch. */
     struct job *batch; /* The batch being written, or NULL. */
     struct work batch_work;
     struct text_builder failure; /* Error message of a failed batch. Once set, no more batches are written. */
@@ -103,14 +103,14 @@ static void fail(struct log_io *log, const char *action, const struct text_build
     if (!log->is_closing) log->options.on_fail(log->options.self, text_builder_cstr(&reason));
 }
 
-static void queue_push(struct queue *queue, struct job *job)
+static void queue_push(struct job_queue *queue, struct job *job)
 {
     job->next = NULL;
     *queue->end = job;
     queue->end = &job->next;
 }
 
-static struct job *queue_take_all(struct queue *queue)
+static struct job *queue_take_all(struct job_queue *queue)
 {
     struct job *all = queue->first;
     queue->first = NULL;
@@ -233,7 +233,7 @@ static void enqueue(struct log_io *log, struct job *job)
     begin_batch(log);
 }
 
-void log_io_append(struct log_io *log, struct log_position before, const struct raft_entry *entries, unsigned count)
+void log_io_append(struct log_io *log, struct entry_position before, const struct raft_entry *entries, unsigned count)
 {
     size_t bytes = count * sizeof *entries;
     for (unsigned i = 0; i < count; i++) bytes += entries[i].buf.len;
@@ -245,7 +245,7 @@ void log_io_append(struct log_io *log, struct log_position before, const struct 
     }
     job->count = count;
     job->before = before;
-    job->last = (struct log_position){.term = entries[count - 1].term, .index = before.index + count};
+    job->last = (struct entry_position){.term = entries[count - 1].term, .index = before.index + count};
     job->started_ns = clock_monotonic_ns();
     enqueue(log, job);
 }
@@ -352,7 +352,7 @@ static void on_snapshot_written(struct work *work)
     struct log_io *log = work->log;
     if (put->trailing == 0 && put->status == 0) {
         struct job *job = job_new(JOB_REPLACE, 0);
-        job->last = (struct log_position){.term = put->snapshot->term, .index = put->snapshot->index};
+        job->last = (struct entry_position){.term = put->snapshot->term, .index = put->snapshot->index};
         job->put = put;
         enqueue(log, job);
         return;
@@ -401,7 +401,7 @@ void log_io_read_snapshot(struct log_io *log, void (*done)(void *arg, struct raf
 /* Records the batch's last position in the vote file. This must happen before any of its entries is acknowledged. */
 static bool raise_mark(struct log_io *log, const struct job *jobs)
 {
-    struct log_position highest = {0};
+    struct entry_position highest = {0};
     for (const struct job *job = jobs; job != NULL; job = job->next)
         if (job->kind == JOB_APPEND || job->kind == JOB_REPLACE) highest = job->last;
     return highest.index == 0 || vote_file_raise_mark(&log->store.vote, highest, &log->failure) == 0;

@@ -51,7 +51,7 @@ void log_io_start(struct log_io *log);
 void log_io_close(struct log_io *log, void (*on_closed)(void *arg), void *arg);
 
 /* Writes a copy of the entries, which replace all entries after `before`. */
-void log_io_append(struct log_io *log, struct log_position before, const struct raft_entry *entries, unsigned count);
+void log_io_append(struct log_io *log, struct entry_position before, const struct raft_entry *entries, unsigned count);
 /* Takes a snapshot and stores it, one at a time. If `child` is running, it supplies the data. The log keeps at least
  * `trailing` entries that the snapshot covers. If `trailing` is 0, the snapshot replaces the whole log, and a failure
  * is reported through on_fail instead. */

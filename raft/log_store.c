@@ -56,7 +56,7 @@ void log_store_close(struct log_store *s)
 
 /* Discards the loaded entries unless they connect to the snapshot and match its term. The log then restarts after the
  * snapshot. */
-static void align(struct log_store *s, struct log_content *content, struct log_position snapshot)
+static void align(struct log_store *s, struct log_content *content, struct entry_position snapshot)
 {
     bool matches_snapshot =
         snapshot.index >= content->before.index && log_content_at(content, snapshot.index).term == snapshot.term;
@@ -69,13 +69,13 @@ static void align(struct log_store *s, struct log_content *content, struct log_p
 int log_store_load(struct log_store *s, struct log_loaded *out, struct text_builder *why)
 {
     struct log_content content = {0};
-    struct log_position snapshot = {0};
+    struct entry_position snapshot = {0};
     *out = (struct log_loaded){0};
     s->acknowledged = s->vote.mark.at;
     size_t known_problems = s->problems.length;
     int rc = snapshot_files_read(s->disk, &out->snapshot, &s->problems);
     if (out->snapshot != NULL)
-        snapshot = (struct log_position){.term = out->snapshot->term, .index = out->snapshot->index};
+        snapshot = (struct entry_position){.term = out->snapshot->term, .index = out->snapshot->index};
     if (rc == 0) rc = log_files_read(&s->log, snapshot.index, &content, &s->acknowledged, &s->problems);
     if (rc != 0) {
         text_append(why, text_builder_view(&s->problems));
@@ -119,9 +119,9 @@ int log_store_bootstrap(struct log_store *s, const struct raft_configuration *in
     }
     configuration_encode(&encoded, initial_members);
     struct raft_entry first = {.term = 1, .type = RAFT_CHANGE, .buf = {.base = encoded.data, .len = encoded.length}};
-    log_files_add(&s->log, (struct log_position){0}, &first, 1);
+    log_files_add(&s->log, (struct entry_position){0}, &first, 1);
     int rc = log_files_flush(&s->log, why);
-    if (rc == 0) rc = vote_file_raise_mark(&s->vote, (struct log_position){.term = 1, .index = 1}, why);
+    if (rc == 0) rc = vote_file_raise_mark(&s->vote, (struct entry_position){.term = 1, .index = 1}, why);
     if (rc == 0) rc = vote_file_set(&s->vote, 1, 0, why);
     bytes_buffer_free(&encoded);
     /* Reset the in-memory segment list. log_store_load reads the new segment from disk. */

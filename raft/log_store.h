@@ -15,8 +15,8 @@ struct log_store { /* A zeroed struct is closed. */
     const struct disk *disk; /* borrowed */
     struct vote_file vote;
     struct log_files log;
-    struct log_position last; /* Last entry on disk when the log was loaded. */
-    struct log_position acknowledged; /* Last entry acknowledged before this process started. */
+    struct entry_position last; /* Last entry on disk when the log was loaded. */
+    struct entry_position acknowledged; /* Last entry acknowledged before this process started. */
     struct text_builder problems; /* Damage found while loading. */
 };
 

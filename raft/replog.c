@@ -251,7 +251,7 @@ static void store_vote(void *self, raft_term term, raft_id vote)
     log->vote_write_ns[0] = clock_monotonic_ns() - started_ns;
 }
 
-static void append(void *self, struct log_position before, const struct raft_entry *entries, unsigned count)
+static void append(void *self, struct entry_position before, const struct raft_entry *entries, unsigned count)
 {
     struct replog *log = self;
     if (!log->is_fatal) log_io_append(log->io, before, entries, count);

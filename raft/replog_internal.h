@@ -153,7 +153,7 @@ void replog_machine_send_snapshot(struct replog *log, raft_id to);
 
 /* ---- replog_requests.c ---- */
 void replog_requests_init(struct replog *log);
-void replog_requests_applied(struct replog *log, struct log_position entry, int result);
+void replog_requests_applied(struct replog *log, struct entry_position entry, int result);
 void replog_requests_deliver(struct replog *log);
 void replog_requests_expire(struct replog *log, uint64_t now_ms);
 void replog_transfer_step(struct replog *log, uint64_t now_ms);

@@ -62,7 +62,7 @@ static void apply_next(struct replog *log)
         if (log->observer.on_apply != NULL)
             log->observer.on_apply(log->observer.self, (double)(clock_monotonic_ns() - started_ns) / 1e9);
     }
-    replog_requests_applied(log, (struct log_position){.term = entry.term, .index = log->applied_index}, result);
+    replog_requests_applied(log, (struct entry_position){.term = entry.term, .index = log->applied_index}, result);
 }
 
 int replog_machine_replay(const struct replog_machine *machine, const struct log_loaded *loaded,

@@ -8,7 +8,7 @@
 
 struct request {
     struct list node; /* Links the request into `requests` or `finished`. */
-    struct log_position entry;
+    struct entry_position entry;
     replog_done_fn done;
     void *arg;
     uint64_t deadline_ms;
@@ -51,12 +51,12 @@ static struct request *first_of(struct list *requests)
 /* Waits for the entry that was just submitted. */
 static void request_track(struct replog *log, struct request *request)
 {
-    request->entry = (struct log_position){.term = log->core.term, .index = core_last_index(&log->core)};
+    request->entry = (struct entry_position){.term = log->core.term, .index = core_last_index(&log->core)};
     list_append(&log->requests, &request->node);
     replog_arm(log, request->deadline_ms);
 }
 
-void replog_requests_applied(struct replog *log, struct log_position entry, int result)
+void replog_requests_applied(struct replog *log, struct entry_position entry, int result)
 {
     struct request *request = first_of(&log->requests);
     if (request == NULL || request->entry.index != entry.index || request->entry.term != entry.term) return;

@@ -47,12 +47,12 @@ struct identity { /* The start of the TLS greeting. It is followed by the client
 
 enum stage { STAGE_CONNECTING, STAGE_HANDSHAKE, STAGE_RESPONSE, STAGE_OPEN, STAGE_REFUSED };
 
-struct connection {
+struct peer_connection {
     struct net_stream *stream; /* NULL once the connection is dropped. */
     struct transport *transport;
     struct peer *peer; /* NULL until an incoming connection is authenticated and accepted. */
     raft_id id; /* The peer's Raft id, once authenticated. */
-    struct connection *next, *next_dropped;
+    struct peer_connection *next, *next_dropped;
     enum stage stage;
     bool is_inbound;
     char address[NET_ADDRESS_BYTES]; /* The source of an incoming connection. */
@@ -71,7 +71,7 @@ struct peer {
     char *address; /* owned */
     char *advertised_address; /* Owned. The peer's advertised address if it differs from `address`, otherwise NULL. */
     unsigned attempts;
-    struct connection *out, *in;
+    struct peer_connection *out, *in;
     uint64_t retry_at_ms;
     unsigned pause_ms;
     unsigned key_index; /* Selects the key for outgoing connections. Advances after a failed handshake. */
@@ -87,8 +87,8 @@ struct transport {
     uv_timer_t timer;
     uv_prepare_t before_poll;
     struct peer *peers;
-    struct connection *connections;
-    struct connection *dropped; /* Freed before the loop polls, because a caller may still refer to them. */
+    struct peer_connection *connections;
+    struct peer_connection *dropped; /* Freed before the loop polls, because a caller may still refer to them. */
     uint64_t due_ms; /* Loop time at which `timer` fires. */
     bool is_ipv6; /* This node listens on an IPv6 address. Otherwise peers are reached over IPv4. */
     bool is_closing;
@@ -121,9 +121,9 @@ static struct peer *peer_of(struct transport *t, raft_id id)
 
 static void wake_within(struct transport *t, unsigned delay_ms);
 
-static struct connection *new_connection(struct transport *t, bool is_inbound)
+static struct peer_connection *new_connection(struct transport *t, bool is_inbound)
 {
-    struct connection *c = mem_zalloc(sizeof *c);
+    struct peer_connection *c = mem_zalloc(sizeof *c);
     c->transport = t;
     c->is_inbound = is_inbound;
     c->since_ms = now_of(t);
@@ -135,7 +135,7 @@ static struct connection *new_connection(struct transport *t, bool is_inbound)
 static void free_dropped(struct transport *t)
 {
     while (t->dropped != NULL) {
-        struct connection *c = t->dropped;
+        struct peer_connection *c = t->dropped;
         t->dropped = c->next_dropped;
         bytes_buffer_free(&c->in);
         snapshot_files_free(c->snapshot);
@@ -160,7 +160,7 @@ static void plan_next_dial(struct peer *peer, struct transport *t, bool was_open
                                                          : peer->pause_ms * 2;
 }
 
-static void drop(struct connection *c)
+static void drop(struct peer_connection *c)
 {
     struct transport *t = c->transport;
     if (c->stream == NULL) return;
@@ -168,7 +168,7 @@ static void drop(struct connection *c)
     c->stream = NULL;
     c->next_dropped = t->dropped;
     t->dropped = c;
-    struct connection **at = &t->connections;
+    struct peer_connection **at = &t->connections;
     while (*at != c) at = &(*at)->next;
     *at = c->next;
     bool was_open = !c->is_inbound && c->stage == STAGE_OPEN;
@@ -191,14 +191,14 @@ static size_t begin_frame(struct bytes_buffer *out)
     return at;
 }
 
-static void end_frame(struct connection *c, size_t at, enum frame_kind kind)
+static void end_frame(struct peer_connection *c, size_t at, enum frame_kind kind)
 {
     struct bytes_buffer *out = net_stream_out(c->stream);
     struct frame frame = {.length = (uint32_t)(out->length - at - sizeof frame), .kind = kind};
     memcpy(out->data + at, &frame, sizeof frame);
 }
 
-static void write_frame(struct connection *c, enum frame_kind kind, struct bytes content)
+static void write_frame(struct peer_connection *c, enum frame_kind kind, struct bytes content)
 {
     struct bytes_buffer *out = net_stream_out(c->stream);
     size_t at = begin_frame(out);
@@ -207,7 +207,7 @@ static void write_frame(struct connection *c, enum frame_kind kind, struct bytes
 }
 
 /* Queues the next snapshot chunk once the previous one is written, so other messages wait for at most one chunk. */
-static void pump_snapshot(struct connection *c)
+static void pump_snapshot(struct peer_connection *c)
 {
     struct bytes_buffer *out = net_stream_out(c->stream);
     if (c->snapshot == NULL || net_stream_unsent_bytes(c->stream) > out->length) return;
@@ -224,7 +224,7 @@ static void pump_snapshot(struct connection *c)
 }
 
 /* Writes the queued frames and at most one snapshot chunk. The timer keeps the loop from waiting before the next. */
-static void flush(struct connection *c)
+static void flush(struct peer_connection *c)
 {
     pump_snapshot(c);
     if (net_stream_out(c->stream)->length == 0) return;
@@ -236,22 +236,22 @@ static void flush(struct connection *c)
 static void on_before_poll(uv_prepare_t *prepare)
 {
     struct transport *t = prepare->data;
-    for (struct connection *c = t->connections; c != NULL; c = c->next) flush(c);
+    for (struct peer_connection *c = t->connections; c != NULL; c = c->next) flush(c);
     free_dropped(t);
 }
 
 /* Returns the outgoing connection to a peer, or NULL if it is not open or its write queue is full. */
-static struct connection *writable_connection(struct transport *t, raft_id id)
+static struct peer_connection *writable_connection(struct transport *t, raft_id id)
 {
     struct peer *peer = peer_of(t, id);
-    struct connection *c = peer == NULL ? NULL : peer->out;
+    struct peer_connection *c = peer == NULL ? NULL : peer->out;
     bool is_open = c != NULL && c->stage == STAGE_OPEN && c->id == id;
     return is_open && net_stream_unsent_bytes(c->stream) < QUEUE_BYTES_MAX ? c : NULL;
 }
 
 void transport_send(struct transport *t, const struct raft_message *message)
 {
-    struct connection *c = writable_connection(t, message->server_id);
+    struct peer_connection *c = writable_connection(t, message->server_id);
     if (c == NULL) return;
     unsigned count = message->type == RAFT_APPEND_ENTRIES ? message->append_entries.n_entries : 0, from = 0;
     do {
@@ -267,7 +267,7 @@ void transport_send(struct transport *t, const struct raft_message *message)
 
 void transport_send_snapshot(struct transport *t, raft_id to, raft_term term, struct raft_snapshot *snapshot)
 {
-    struct connection *c = writable_connection(t, to);
+    struct peer_connection *c = writable_connection(t, to);
     if (c == NULL || c->snapshot != NULL) {
         snapshot_files_free(snapshot);
         return;
@@ -302,8 +302,8 @@ static void report_refusal(struct transport *t, struct peer *peer, const char *w
 
 /* Decides whether to accept an incoming connection. Appends the owner's response or the reason for rejection to
  * `response`. */
-static bool accepts(struct connection *c, const struct identity *identity, struct text address, struct bytes greeting,
-                    struct bytes_buffer *response)
+static bool accepts(struct peer_connection *c, const struct identity *identity, struct text address,
+                    struct bytes greeting, struct bytes_buffer *response)
 {
     const struct transport_options *o = &c->transport->options;
     struct peer *peer = peer_of(c->transport, identity->from);
@@ -327,7 +327,7 @@ static bool accepts(struct connection *c, const struct identity *identity, struc
     return is_good;
 }
 
-static void attach_inbound(struct connection *c, raft_id from, struct text address)
+static void attach_inbound(struct peer_connection *c, raft_id from, struct text address)
 {
     struct transport *t = c->transport;
     struct peer *peer = peer_of(t, from);
@@ -344,7 +344,7 @@ static void attach_inbound(struct connection *c, raft_id from, struct text addre
 }
 
 /* Accepts or rejects the greeting of an authenticated client. */
-static void respond_to_greeting(struct connection *c)
+static void respond_to_greeting(struct peer_connection *c)
 {
     struct transport *t = c->transport;
     struct bytes left = tls_greeting(net_stream_tls(c->stream)), address = {0}, greeting = {0};
@@ -365,7 +365,7 @@ static void respond_to_greeting(struct connection *c)
     if (is_accepted) attach_inbound(c, identity.from, peer_address);
 }
 
-static int on_greeting_response(struct connection *c, struct bytes response)
+static int on_greeting_response(struct peer_connection *c, struct bytes response)
 {
     struct transport *t = c->transport;
     struct peer *peer = c->peer;
@@ -386,7 +386,7 @@ static int on_greeting_response(struct connection *c, struct bytes response)
     return 0;
 }
 
-static void on_refusal(struct connection *c, struct bytes response)
+static void on_refusal(struct peer_connection *c, struct bytes response)
 {
     struct text_builder why = {0};
     text_append(&why, text_slice((const char *)response.data, response.length));
@@ -395,7 +395,7 @@ static void on_refusal(struct connection *c, struct bytes response)
     drop(c);
 }
 
-static int on_frame_message(struct connection *c, struct bytes body)
+static int on_frame_message(struct peer_connection *c, struct bytes body)
 {
     struct raft_message message = {.server_id = c->id, .server_address = c->peer->address};
     int rc = message_decode(&message, body);
@@ -403,7 +403,7 @@ static int on_frame_message(struct connection *c, struct bytes body)
     return rc;
 }
 
-static int on_chunk(struct connection *c, struct bytes body, bool is_last)
+static int on_chunk(struct peer_connection *c, struct bytes body, bool is_last)
 {
     if (c->chunks.length + body.length > SNAPSHOT_BYTES_MAX) return ERR_PROTOCOL;
     bytes_buffer_append(&c->chunks, body.data, body.length);
@@ -415,7 +415,7 @@ static int on_chunk(struct connection *c, struct bytes body, bool is_last)
     return rc;
 }
 
-static int on_frame(struct connection *c, uint32_t kind, struct bytes body)
+static int on_frame(struct peer_connection *c, uint32_t kind, struct bytes body)
 {
     if (!c->is_inbound && c->stage == STAGE_RESPONSE && kind == FRAME_RESPONSE) return on_greeting_response(c, body);
     if (!c->is_inbound && c->stage == STAGE_RESPONSE && kind == FRAME_REFUSAL)
@@ -432,7 +432,7 @@ static int on_frame(struct connection *c, uint32_t kind, struct bytes body)
 }
 
 /* Processes all complete frames. A callback may drop the connection. */
-static void process_frames(struct connection *c)
+static void process_frames(struct peer_connection *c)
 {
     struct bytes left = bytes_buffer_view(&c->in), body;
     struct frame frame;
@@ -452,7 +452,7 @@ static void process_frames(struct connection *c)
         bytes_buffer_consume(&c->in, c->in.length - left.length);
 }
 
-static void report_mismatch(struct connection *c)
+static void report_mismatch(struct peer_connection *c)
 {
     report_refusal(
         c->transport, c->peer,
@@ -464,14 +464,14 @@ static void report_mismatch(struct connection *c)
 
 static void on_bytes(void *self, struct bytes bytes)
 {
-    struct connection *c = self;
+    struct peer_connection *c = self;
     c->received_ms = now_of(c->transport);
     bytes_buffer_append(&c->in, bytes.data, bytes.length);
     process_frames(c);
 }
 
 /* Reports why an outgoing connection has failed before it was open. */
-static void report_failure(struct connection *c, int error)
+static void report_failure(struct peer_connection *c, int error)
 {
     struct transport *t = c->transport;
     bool is_tls_error = error == ERR_AUTH || error == ERR_PROTOCOL;
@@ -487,7 +487,7 @@ static void report_failure(struct connection *c, int error)
 
 static void on_end(void *self, const char *reason UNUSED)
 {
-    struct connection *c = self;
+    struct peer_connection *c = self;
     struct transport *t = c->transport;
     int error = net_stream_error(c->stream);
     bool is_gone = c->stage == STAGE_CONNECTING && error == ERR_REFUSED;
@@ -502,7 +502,7 @@ static void on_end(void *self, const char *reason UNUSED)
 
 /* ---- Handshakes ---- */
 
-static struct tls *connect_tls(const struct connection *c, struct tls_context *certificates)
+static struct tls *connect_tls(const struct peer_connection *c, struct tls_context *certificates)
 {
     const struct transport_options *o = &c->transport->options;
     OWNED(bytes_buffer) greeting = {0}, all = {0};
@@ -519,7 +519,7 @@ static struct tls *connect_tls(const struct connection *c, struct tls_context *c
                                 certificates);
 }
 
-static void start_tls(struct connection *c)
+static void start_tls(struct peer_connection *c)
 {
     const struct transport_options *o = &c->transport->options;
     struct tls_context *certificates =
@@ -534,7 +534,7 @@ static void start_tls(struct connection *c)
 
 static void on_open(void *self)
 {
-    struct connection *c = self;
+    struct peer_connection *c = self;
     if (c->stage == STAGE_CONNECTING) {
         /* TCP's exponential backoff would otherwise delay recovery by about as long as a network outage lasted. */
         net_stream_set_user_timeout(c->stream, c->transport->options.idle_timeout_ms);
@@ -558,7 +558,7 @@ static void dial(struct transport *t, struct peer *peer)
         peer->retry_at_ms = UINT64_MAX; /* There is no usable address. Wait for the peer to connect. */
         return;
     }
-    struct connection *c = new_connection(t, false);
+    struct peer_connection *c = new_connection(t, false);
     c->peer = peer;
     peer->out = c;
     struct net_stream_target target = {.host = host, .port = port, .is_ipv4_only = !t->is_ipv6};
@@ -568,11 +568,11 @@ static void dial(struct transport *t, struct peer *peer)
 static void on_accept(void *self, struct net_stream *stream)
 {
     struct transport *t = self;
-    struct connection *c = new_connection(t, true), *oldest = NULL;
+    struct peer_connection *c = new_connection(t, true), *oldest = NULL;
     unsigned unauthenticated = 0;
     c->stream = stream;
     net_stream_peer_address(stream, c->address);
-    for (struct connection *other = t->connections; other != NULL; other = other->next) {
+    for (struct peer_connection *other = t->connections; other != NULL; other = other->next) {
         if (other->peer != NULL) continue;
         unauthenticated++;
         oldest = other; /* The list is ordered newest first. */
@@ -585,7 +585,7 @@ static void on_accept(void *self, struct net_stream *stream)
 
 /* ---- Timeouts ---- */
 
-static void check(struct transport *t, struct connection *c, uint64_t now)
+static void check(struct transport *t, struct peer_connection *c, uint64_t now)
 {
     if (c->stream == NULL) return;
     if (c->stage == STAGE_OPEN) {
@@ -612,7 +612,7 @@ static void on_timer(uv_timer_t *timer)
     uint64_t now = now_of(t);
     bool is_late = now > t->due_ms + 2 * CHECK_MS;
     t->due_ms = UINT64_MAX;
-    for (struct connection *c = t->connections, *next; c != NULL && !is_late; c = next) {
+    for (struct peer_connection *c = t->connections, *next; c != NULL && !is_late; c = next) {
         next = c->next;
         check(t, c, now);
     }
@@ -677,7 +677,7 @@ void transport_set_keys(struct transport *t, const struct tls_keys *keys)
 {
     INVARIANT(keys->count > 0);
     t->options.keys = *keys;
-    for (struct connection *c = t->connections; c != NULL; c = c->next)
+    for (struct peer_connection *c = t->connections; c != NULL; c = c->next)
         if (c->stream != NULL && !tls_uses_key_of(net_stream_tls(c->stream), keys)) drop(c);
 }
 

@@ -79,7 +79,7 @@ int vote_file_set(struct vote_file *f, uint64_t term, uint64_t vote, struct text
     return rc == 0 ? 0 : disk_error(why, "sync", NAME, rc);
 }
 
-static int write_mark(struct vote_file *f, struct log_position at, struct text_builder *why)
+static int write_mark(struct vote_file *f, struct entry_position at, struct text_builder *why)
 {
     f->mark.at = at;
     f->mark.sequence++;
@@ -88,7 +88,7 @@ static int write_mark(struct vote_file *f, struct log_position at, struct text_b
     return write_page(f, MARK_PAGE + (unsigned)(f->mark.sequence % 2), &f->mark, sizeof f->mark, why);
 }
 
-int vote_file_raise_mark(struct vote_file *f, struct log_position at, struct text_builder *why)
+int vote_file_raise_mark(struct vote_file *f, struct entry_position at, struct text_builder *why)
 {
     if (!log_position_is_before(f->mark.at, at)) return 0;
     int rc = f->is_mark_synced ? renew_stamp(f, why) : 0;
@@ -107,8 +107,8 @@ int vote_file_create(struct vote_file *f, const struct disk *disk, uint64_t node
     if (f->file < 0) return disk_error(why, "create", NAME, f->file);
     f->is_open = true;
     int rc = disk->identify(disk->self, f->file, f->vote.file);
-    rc = rc == 0 ? write_mark(f, (struct log_position){0}, why) : disk_error(why, "stat", NAME, rc);
-    if (rc == 0) rc = write_mark(f, (struct log_position){0}, why);
+    rc = rc == 0 ? write_mark(f, (struct entry_position){0}, why) : disk_error(why, "stat", NAME, rc);
+    if (rc == 0) rc = write_mark(f, (struct entry_position){0}, why);
     if (rc == 0) rc = vote_file_set(f, 0, 0, why);
     if (rc == 0 && (rc = disk->sync_directory(disk->self)) != 0)
         rc = disk_error(why, "sync the directory of", NAME, rc);

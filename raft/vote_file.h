@@ -24,13 +24,13 @@
 
 #define VOTE_FILE_NAME "vote"
 
-struct log_position { /* Position of a log entry. {0, 0} precedes the first entry. */
+struct entry_position { /* Position of a log entry. {0, 0} precedes the first entry. */
     uint64_t term;
     uint64_t index;
 };
 
 /* Compares positions by term, then by index (Raft paper, section 5.4.1). */
-static inline bool log_position_is_before(struct log_position a, struct log_position b)
+static inline bool log_position_is_before(struct entry_position a, struct entry_position b)
 {
     return a.term != b.term ? a.term < b.term : a.index < b.index;
 }
@@ -45,7 +45,7 @@ struct vote_record {
 
 struct mark_record {
     uint64_t magic, sequence;
-    struct log_position at;
+    struct entry_position at;
     uint32_t unused, checksum;
 };
 
@@ -76,6 +76,6 @@ void vote_file_close(struct vote_file *file);
 MUST_CHECK int vote_file_set(struct vote_file *file, uint64_t term, uint64_t vote, struct text_builder *why);
 /* Advances the mark to `at`. Call before acknowledging that entry. An earlier position is ignored. Returns 0 or
  * ERR_IO. */
-MUST_CHECK int vote_file_raise_mark(struct vote_file *file, struct log_position at, struct text_builder *why);
+MUST_CHECK int vote_file_raise_mark(struct vote_file *file, struct entry_position at, struct text_builder *why);
 /* Syncs the mark. May run concurrently with the other functions. Returns 0 or -errno. */
 MUST_CHECK int vote_file_sync_mark(const struct vote_file *file);

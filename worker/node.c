@@ -83,7 +83,7 @@ static const char *or_null(const char *option)
 }
 
 /* Refuses to start with mTLS settings under which coordinators and other workers could not connect to this worker. */
-static int check_mtls_address(const struct node *node)
+static int check_mtls_address(const struct worker_node *node)
 {
     const struct worker_options *o = node->options;
     const char *host = strcmp(o->bind, "0.0.0.0") == 0 || strcmp(o->bind, "::") == 0 ? NULL : o->bind;
@@ -100,7 +100,7 @@ static int check_mtls_address(const struct node *node)
 
 /* By default, a worker that presents a certificate also requires one. It can therefore join a cluster with mTLS only
  * if its own API is protected too. */
-static int read_tls(struct node *node)
+static int read_tls(struct worker_node *node)
 {
     const struct worker_options *o = node->options;
     OWNED(text_builder) why = {0};
@@ -122,7 +122,7 @@ static int read_tls(struct node *node)
 }
 
 /* Parses --label values such as "zone=a". */
-static int read_labels(struct node *node)
+static int read_labels(struct worker_node *node)
 {
     const struct option_list *list = &node->options->label;
     if (list->count > LIMIT_LABELS_MAX) return usage("too many --label options", NULL);
@@ -138,7 +138,7 @@ static int read_labels(struct node *node)
     return 0;
 }
 
-static int configure_log(const struct node *node)
+static int configure_log(const struct worker_node *node)
 {
     struct log_options log = {.node = node->worker_id, .fd = node->options->is_in_site ? STDERR_FILENO : STDOUT_FILENO};
     if (!log_format_parse(node->options->log_format, &log.format))
@@ -150,7 +150,7 @@ static int configure_log(const struct node *node)
     return 0;
 }
 
-static int read_options(struct node *node)
+static int read_options(struct worker_node *node)
 {
     int rc = check_options(node->options);
     if (rc == 0) rc = read_tls(node);
@@ -166,7 +166,7 @@ static int read_options(struct node *node)
 /* ---- Shutdown ---- */
 static void stop_loop(void *arg)
 {
-    struct node *node = arg;
+    struct worker_node *node = arg;
     worker_api_free(node->api);
     node->api = NULL;
     log_event(EVENT_STOPPED, "exit_code=%d", node->exit_code);
@@ -175,7 +175,7 @@ static void stop_loop(void *arg)
 
 static void close_server(void *arg)
 {
-    struct node *node = arg;
+    struct worker_node *node = arg;
     struct http_server *server = node->server;
     node->server = NULL;
     if (server == NULL)
@@ -186,7 +186,7 @@ static void close_server(void *arg)
 
 static void close_metrics_server(void *arg)
 {
-    struct node *node = arg;
+    struct worker_node *node = arg;
     struct http_server *server = node->metrics_server;
     node->metrics_server = NULL;
     if (server == NULL)
@@ -197,7 +197,7 @@ static void close_metrics_server(void *arg)
 
 static void on_host_closed(void *arg)
 {
-    struct node *node = arg;
+    struct worker_node *node = arg;
     node->host = NULL;
     watchdog_close(node->watchdog);
     node->watchdog = NULL;
@@ -208,11 +208,11 @@ static void on_host_closed(void *arg)
 
 static void on_agent_closed(void *arg)
 {
-    struct node *node = arg;
+    struct worker_node *node = arg;
     host_close(node->host, on_host_closed, node);
 }
 
-void node_close(struct node *node, int exit_code)
+void node_close(struct worker_node *node, int exit_code)
 {
     if (node->is_closing) return;
     node->is_closing = true;
@@ -228,7 +228,7 @@ void node_close(struct node *node, int exit_code)
 
 static void on_signal(void *arg, int signal_number)
 {
-    struct node *node = arg;
+    struct worker_node *node = arg;
     if (signal_number == SIGHUP) return;
     if (node->is_stopping) _exit(EXIT_CANNOT_START); /* A second signal exits immediately. */
     node->is_stopping = true;
@@ -247,7 +247,7 @@ static int cannot_start(const char *component, const char *why)
     return EXIT_CANNOT_START;
 }
 
-static void open_metrics(struct node *node)
+static void open_metrics(struct worker_node *node)
 {
     OWNED(text_builder) labels = {0};
     node->metrics = metrics_new();
@@ -259,7 +259,7 @@ static void open_metrics(struct node *node)
                1);
 }
 
-static int open_loop(struct node *node)
+static int open_loop(struct worker_node *node)
 {
     const struct tls_files *tls = &node->tls.client;
     struct net_loop_options options = {.tls_ca_file = tls->ca, .tls_cert_file = tls->cert, .tls_key_file = tls->key};
@@ -269,7 +269,7 @@ static int open_loop(struct node *node)
 
 /* Locks a state directory so that two workers cannot overwrite each other's state. The lock is released when the
  * process exits. Returns 0 or an errno value. */
-static int lock_state_dir(struct node *node, const char *path)
+static int lock_state_dir(struct worker_node *node, const char *path)
 {
     if (mkdir(path, 0700) != 0 && errno != EEXIST) return errno;
     int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -293,7 +293,8 @@ static bool has_address(const char *folder, const char *address)
 }
 
 /* Locks the first free numbered folder. Unless `address` is NULL, the folder's last worker must have listened there. */
-static int lock_numbered_dir(struct node *node, const char *parent, const char *address, struct text_builder *path)
+static int lock_numbered_dir(struct worker_node *node, const char *parent, const char *address,
+                             struct text_builder *path)
 {
     int error = EWOULDBLOCK;
     for (uint32_t i = 1; error == EWOULDBLOCK && i <= UNNAMED_WORKERS_MAX; i++) {
@@ -307,7 +308,7 @@ static int lock_numbered_dir(struct node *node, const char *parent, const char *
 
 /* Each worker has its own folder. A worker without --worker-id uses the id stored in its folder. It prefers the folder
  * last used with its listen address, so that a restart does not give it the identity of another stopped worker. */
-static int lock_default_state_dir(struct node *node, struct text_builder *path)
+static int lock_default_state_dir(struct worker_node *node, struct text_builder *path)
 {
     OWNED(text_builder) parent = {0}, address = {0}, file = {0};
     text_append_format(&parent, "%s/perun-state", node->options->workdir);
@@ -329,14 +330,14 @@ static int lock_default_state_dir(struct node *node, struct text_builder *path)
 }
 
 /* True if the worker's default folder exists or cannot be checked, so that it may contain journals. */
-static bool may_have_state(const struct node *node, const char *folder)
+static bool may_have_state(const struct worker_node *node, const char *folder)
 {
     OWNED(text_builder) parent = {0};
     text_append_format(&parent, "%s/perun-state", node->options->workdir);
     return access(text_builder_cstr(&parent), F_OK) == 0 && (access(folder, F_OK) == 0 || errno == EACCES);
 }
 
-static int open_state_dir(struct node *node)
+static int open_state_dir(struct worker_node *node)
 {
     const char *given = node->options->state_dir;
     if (is_set(given) && strcmp(given, "off") == 0) return 0;
@@ -359,7 +360,7 @@ static int open_state_dir(struct node *node)
 }
 
 /* Coordinators find state by worker id, so a generated id is stored with the state and reused after a restart. */
-static int persist_worker_id(struct node *node)
+static int persist_worker_id(struct worker_node *node)
 {
     if (node->state_dir_fd < 0 || is_set(node->options->worker_id)) return 0;
     OWNED(text_builder) path = {0};
@@ -380,13 +381,13 @@ static int persist_worker_id(struct node *node)
 
 static void on_crash(void *self, const struct activity_owner *owner, const char *cause)
 {
-    struct node *node = self;
+    struct worker_node *node = self;
     struct run_report report = {
         .pipeline_id = owner->pipeline_id, .epoch = owner->epoch, .state = RUN_CRASHED, .error = cause};
     if (node->agent != NULL) agent_report(node->agent, &report, false);
 }
 
-static int open_host(struct node *node)
+static int open_host(struct worker_node *node)
 {
     struct host_options options = {.threads = (uint32_t)node->options->threads,
                                    .worker_id = node->worker_id,
@@ -419,7 +420,7 @@ static int open_host(struct node *node)
     return 0;
 }
 
-static int open_api(struct node *node)
+static int open_api(struct worker_node *node)
 {
     node->backend = node_backend(node);
     struct worker_api_options options = {.worker_id = node->worker_id,
@@ -435,7 +436,8 @@ static int open_api(struct node *node)
     return rc == 0 ? 0 : cannot_start("api", err_text(rc));
 }
 
-static int open_server(struct node *node, struct http_server **out, uint16_t port, const struct http_handler *handler)
+static int open_server(struct worker_node *node, struct http_server **out, uint16_t port,
+                       const struct http_handler *handler)
 {
     const struct worker_options *o = node->options;
     struct http_server_options options = {.bind = o->bind,
@@ -452,7 +454,7 @@ static int open_server(struct node *node, struct http_server **out, uint16_t por
     return 0;
 }
 
-static void open_agent(struct node *node)
+static void open_agent(struct worker_node *node)
 {
     const struct worker_options *o = node->options;
     long cores = sysconf(_SC_NPROCESSORS_ONLN);
@@ -483,7 +485,7 @@ static void open_agent(struct node *node)
     node->agent = agent_open(&options);
 }
 
-static void warn_if_unauthenticated(const struct node *node)
+static void warn_if_unauthenticated(const struct worker_node *node)
 {
     const struct worker_options *o = node->options;
     if (node->tls.server.ca != NULL) return;
@@ -496,7 +498,7 @@ static void warn_if_unauthenticated(const struct node *node)
                   log_quote("--api-key is not set, so every client has admin access"));
 }
 
-static int open_components(struct node *node)
+static int open_components(struct worker_node *node)
 {
     int rc = open_api(node);
     if (rc == 0) rc = open_server(node, &node->server, (uint16_t)node->options->port, worker_api_handler(node->api));
@@ -512,7 +514,7 @@ static int open_components(struct node *node)
 }
 
 /* ---- Main ---- */
-int worker_node_open(struct node *node)
+int worker_node_open(struct worker_node *node)
 {
     int rc = read_options(node);
     if (rc == 0) rc = open_state_dir(node);
@@ -529,7 +531,7 @@ int worker_node_open(struct node *node)
     return 0;
 }
 
-void worker_node_free(struct node *node)
+void worker_node_free(struct worker_node *node)
 {
     if (node->loop != NULL) net_loop_close(node->loop);
     for (uint32_t i = 0; i < node->labels_count; i++) {
@@ -543,9 +545,9 @@ void worker_node_free(struct node *node)
     free(node);
 }
 
-struct node *worker_node_new(const struct worker_options *options)
+struct worker_node *worker_node_new(const struct worker_options *options)
 {
-    struct node *node = mem_zalloc(sizeof *node);
+    struct worker_node *node = mem_zalloc(sizeof *node);
     node->options = options;
     node->state_dir_fd = -1;
     rng_init(&node->rng, rng_seed_from_system());
@@ -555,7 +557,7 @@ struct node *worker_node_new(const struct worker_options *options)
 
 int worker_main(const struct worker_options *options)
 {
-    struct node *node = worker_node_new(options);
+    struct worker_node *node = worker_node_new(options);
     int exit_code = worker_node_open(node);
     if (exit_code == 0) {
         state_dir_watch(node->state_dir);

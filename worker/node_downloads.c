@@ -13,9 +13,9 @@
 /* Stopping a pipeline takes up to 6 s, and serializing a large state adds more time. */
 #define BUSY_TIMEOUT_MS 10000u
 
-struct fetch {
+struct state_download {
     struct list node; /* Link in node->fetches. */
-    struct node *owner;
+    struct worker_node *owner;
     char *pipeline_id;
     char *url; /* For a part of a backup, only the path. */
     uint32_t attempts; /* The coordinators that were asked for the part. */
@@ -25,7 +25,7 @@ struct fetch {
     struct net_timer *timer;
 };
 
-static void fetch_end(struct fetch *fetch, int rc, const char *error)
+static void fetch_end(struct state_download *fetch, int rc, const char *error)
 {
     list_remove(&fetch->node);
     net_timer_stop(&fetch->timer);
@@ -35,13 +35,13 @@ static void fetch_end(struct fetch *fetch, int rc, const char *error)
     free(fetch);
 }
 
-static struct fetch *fetch_new(struct node *node, const char *pipeline_id, const char *url)
+static struct state_download *fetch_new(struct worker_node *node, const char *pipeline_id, const char *url)
 {
-    struct fetch *fetch = mem_zalloc(sizeof *fetch);
-    *fetch = (struct fetch){.owner = node,
-                            .pipeline_id = mem_strdup(pipeline_id),
-                            .url = mem_strdup(url),
-                            .started_ms = net_loop_now_ms(node->loop)};
+    struct state_download *fetch = mem_zalloc(sizeof *fetch);
+    *fetch = (struct state_download){.owner = node,
+                                     .pipeline_id = mem_strdup(pipeline_id),
+                                     .url = mem_strdup(url),
+                                     .started_ms = net_loop_now_ms(node->loop)};
     list_append(&node->fetches, &fetch->node);
     return fetch;
 }
@@ -50,7 +50,7 @@ static struct fetch *fetch_new(struct node *node, const char *pipeline_id, const
 
 static void request_chunk(void *arg);
 
-static void retry(struct fetch *fetch)
+static void retry(struct state_download *fetch)
 {
     fetch->state.length = 0;
     if (fetch->owner->is_closing || net_loop_now_ms(fetch->owner->loop) - fetch->started_ms >= BUSY_TIMEOUT_MS)
@@ -59,7 +59,7 @@ static void retry(struct fetch *fetch)
         fetch->timer = net_timer_start(fetch->owner->loop, RETRY_DELAY_MS, 0, request_chunk, fetch);
 }
 
-static void receive_chunk(struct fetch *fetch, const struct http_response *response)
+static void receive_chunk(struct state_download *fetch, const struct http_response *response)
 {
     struct text total = text_of(http_response_header(response, "x-perun-state-bytes"));
     uint64_t bytes = 0;
@@ -77,7 +77,7 @@ static void receive_chunk(struct fetch *fetch, const struct http_response *respo
 
 static void on_done(void *arg, const struct http_response *response)
 {
-    struct fetch *fetch = arg;
+    struct state_download *fetch = arg;
     fetch->request = NULL;
     if (response->error == ERR_TIMEOUT)
         fetch_end(fetch, ERR_BUSY, "the previous worker did not respond in time");
@@ -97,7 +97,7 @@ static void on_done(void *arg, const struct http_response *response)
 
 static void request_chunk(void *arg)
 {
-    struct fetch *fetch = arg;
+    struct state_download *fetch = arg;
     OWNED(text_builder) url = {0};
     net_timer_stop(&fetch->timer);
     text_append_format(&url, "%s&from=%zu", fetch->url, fetch->state.length);
@@ -120,8 +120,8 @@ static void request_part(void *arg);
 /* Only the coordinator into which the backup was restored has the parts, so each is tried in turn. */
 static void on_part(void *arg, const struct http_response *response)
 {
-    struct fetch *fetch = arg;
-    struct node *node = fetch->owner;
+    struct state_download *fetch = arg;
+    struct worker_node *node = fetch->owner;
     fetch->request = NULL;
     if (response->error == 0 && response->status == 200) {
         bytes_buffer_append(&fetch->state, response->body.data, response->body.length);
@@ -136,8 +136,8 @@ static void on_part(void *arg, const struct http_response *response)
 
 static void request_part(void *arg)
 {
-    struct fetch *fetch = arg;
-    const struct node *node = fetch->owner;
+    struct state_download *fetch = arg;
+    const struct worker_node *node = fetch->owner;
     net_timer_stop(&fetch->timer);
     if (node->is_closing) {
         fetch_end(fetch, ERR_BUSY, "the worker is shutting down");
@@ -160,14 +160,14 @@ void node_download_backup(void *self, const char *pipeline_id, uint32_t part)
 {
     OWNED(text_builder) path = {0};
     text_append_format(&path, "/api/v1/cluster/backup/restored/%s?part=%u", pipeline_id, part);
-    struct fetch *fetch = fetch_new(self, pipeline_id, text_builder_cstr(&path));
+    struct state_download *fetch = fetch_new(self, pipeline_id, text_builder_cstr(&path));
     fetch->timer = net_timer_start(fetch->owner->loop, 0, 0, request_part, fetch);
 }
 
-void node_cancel_downloads(struct node *node)
+void node_cancel_downloads(struct worker_node *node)
 {
     LIST_EACH (at, &node->fetches) {
-        struct fetch *fetch = container_of(at, struct fetch, node);
+        struct state_download *fetch = container_of(at, struct state_download, node);
         if (fetch->request != NULL)
             http_client_cancel(fetch->request);
         else

@@ -14,7 +14,7 @@
 #include "worker/node.h"
 #include "worker/host/watchdog.h"
 
-struct node {
+struct worker_node {
     const struct worker_options *options;
     char worker_id[LIMIT_NAME_BYTES_MAX + 1];
     struct named_text *labels; /* The node owns the array and its strings. */
@@ -40,16 +40,16 @@ struct node {
 };
 
 /* node.c */
-void node_close(struct node *node, int exit_code);
-struct node *worker_node_new(const struct worker_options *options);
+void node_close(struct worker_node *node, int exit_code);
+struct worker_node *worker_node_new(const struct worker_options *options);
 /* Starts the worker. Returns 0 if the caller must run the event loop, and otherwise the exit status. */
-MUST_CHECK int worker_node_open(struct node *node);
-void worker_node_free(struct node *node);
+MUST_CHECK int worker_node_open(struct worker_node *node);
+void worker_node_free(struct worker_node *node);
 /* node_work.c */
-struct agent_work node_work(struct node *node);
+struct agent_work node_work(struct worker_node *node);
 void node_on_state(void *self, const struct run_report *report, bool needs_confirm);
 /* node_downloads.c */
 void node_download_share(void *self, const char *pipeline_id, const char *url);
 void node_download_backup(void *self, const char *pipeline_id, uint32_t part);
-void node_cancel_downloads(struct node *node);
-struct worker_backend node_backend(struct node *node);
+void node_cancel_downloads(struct worker_node *node);
+struct worker_backend node_backend(struct worker_node *node);

@@ -5,13 +5,13 @@
 /* ---- Coordinator commands ---- */
 static int on_run(void *self, const struct run_assignment *assignment)
 {
-    const struct node *node = self;
+    const struct worker_node *node = self;
     return host_start(node->host, assignment);
 }
 
 static void on_confirm(void *self, const struct run_assignment *assignment)
 {
-    const struct node *node = self;
+    const struct worker_node *node = self;
     host_replace_placeholders(node->host, assignment);
     host_set_brokers(node->host, assignment);
     if (assignment->is_paused) {
@@ -31,43 +31,43 @@ static void on_confirm(void *self, const struct run_assignment *assignment)
 
 static void on_drain(void *self, const char *pipeline_id, uint64_t epoch)
 {
-    struct node *node = self;
+    struct worker_node *node = self;
     host_drain(node->host, pipeline_id, epoch);
 }
 
 static bool on_stop(void *self, const char *pipeline_id, uint64_t epoch, bool is_undeployed)
 {
-    struct node *node = self;
+    struct worker_node *node = self;
     return host_stop(node->host, pipeline_id, epoch, is_undeployed);
 }
 
 static void on_release_copy(void *self, const struct run_copy *copy)
 {
-    const struct node *node = self;
+    const struct worker_node *node = self;
     host_release_copy(node->host, copy);
 }
 
 static void on_link(void *self, bool is_up)
 {
-    struct node *node = self;
+    struct worker_node *node = self;
     host_set_link(node->host, is_up ? HOST_LINK_UP : HOST_LINK_DOWN);
 }
 
 static bool on_has_primary(void *self, const char *pipeline_id)
 {
-    struct node *node = self;
+    struct worker_node *node = self;
     return host_has_primary(node->host, pipeline_id);
 }
 
 static uint64_t on_pending_state_bytes(void *self)
 {
-    const struct node *node = self;
+    const struct worker_node *node = self;
     return host_pending_state_bytes(node->host);
 }
 
 static void on_reset_epochs(void *self)
 {
-    struct node *node = self;
+    struct worker_node *node = self;
     host_reset_epochs(node->host);
 }
 
@@ -147,7 +147,7 @@ static void add_pipeline_metrics(void *arg, const struct host_view *view)
 
 static void on_fill_heartbeat(void *self, struct arena *arena, struct wire_heartbeat *heartbeat)
 {
-    struct node *node = self;
+    struct worker_node *node = self;
     struct heartbeat_builder f = {.arena = arena, .now_wall_ms = clock_wall_ms()};
     host_each(node->host, count_pipeline, &f.capacity);
     f.pipelines = arena_zalloc(arena, (f.capacity + 1) * sizeof *f.pipelines);
@@ -161,7 +161,7 @@ static void on_fill_heartbeat(void *self, struct arena *arena, struct wire_heart
     heartbeat->copies_count = copies < WIRE_COPIES_MAX ? copies : WIRE_COPIES_MAX;
 }
 
-struct agent_work node_work(struct node *node)
+struct agent_work node_work(struct worker_node *node)
 {
     return (struct agent_work){.self = node,
                                .run = on_run,
@@ -188,7 +188,7 @@ static void on_status(void *self, struct worker_status *out)
 {
     static const char *const transports[] = {
         [SESSION_TRANSPORT_NONE] = "none", [SESSION_TRANSPORT_WS] = "ws", [SESSION_TRANSPORT_REST] = "rest"};
-    struct node *node = self;
+    struct worker_node *node = self;
     struct host_counts counts = host_totals(node->host);
     struct session_view session = {0};
     if (node->agent != NULL) session = agent_get_view(node->agent);
@@ -205,13 +205,13 @@ static void on_status(void *self, struct worker_status *out)
 
 static void on_collect_metrics(void *self)
 {
-    struct node *node = self;
+    struct worker_node *node = self;
     host_collect_metrics(node->host);
     if (node->agent != NULL) agent_collect_metrics(node->agent);
     metrics_collect_process(node->metrics);
 }
 
-struct worker_backend node_backend(struct node *node)
+struct worker_backend node_backend(struct worker_node *node)
 {
     return (struct worker_backend){
         .self = node, .host = node->host, .status = on_status, .collect_metrics = on_collect_metrics};
@@ -220,6 +220,6 @@ struct worker_backend node_backend(struct node *node)
 /* ---- Pipeline status changes ---- */
 void node_on_state(void *self, const struct run_report *report, bool needs_confirm)
 {
-    struct node *node = self;
+    struct worker_node *node = self;
     if (node->agent != NULL) agent_report(node->agent, report, needs_confirm);
 }

@@ -29,7 +29,7 @@ static const struct option option_rows[] = {
                         OPTION_ROW(struct tail_options, wants_recent, "recent", BOOL, "false",
                                    "start with the last 100 outputs of each replica")};
 
-struct tail {
+struct tail_printer {
     struct client *client;
     const struct tail_options *options;
     struct event_stream stream;
@@ -41,10 +41,10 @@ struct tail {
 
 static void on_signal(void *arg, int signal_number UNUSED)
 {
-    ((struct tail *)arg)->is_done = true;
+    ((struct tail_printer *)arg)->is_done = true;
 }
 
-static void print_output(const struct tail *tail, const struct json *output)
+static void print_output(const struct tail_printer *tail, const struct json *output)
 {
     OWNED(text_builder) line = {0};
     const char *at = json_text_or(output, "at", "");
@@ -82,7 +82,7 @@ static void print_notice(struct text event, const struct json *data)
 
 static void on_event(void *arg, struct stream_event *event)
 {
-    struct tail *tail = arg;
+    struct tail_printer *tail = arg;
     tail->failures = 0;
     if (tail->is_done) return;
     if (text_is(event->name, "output")) {
@@ -96,7 +96,7 @@ static void on_event(void *arg, struct stream_event *event)
 
 static void on_end(void *arg)
 {
-    struct tail *tail = arg;
+    struct tail_printer *tail = arg;
     size_t servers = tail->client->options->servers.count;
     unsigned status = tail->stream.status;
     if (tail->is_done || tail->exit_code != EXIT_OK) return;
@@ -110,14 +110,14 @@ static void on_end(void *arg)
 }
 
 /* A reconnect omits the recent outputs once an output was shown, because they would repeat it. */
-static void open_stream(struct tail *tail, const char *path)
+static void open_stream(struct tail_printer *tail, const char *path)
 {
     OWNED(text_builder) target = {0};
     text_append_format(&target, "%s%s", path, tail->options->wants_recent && tail->shown == 0 ? "&recent=true" : "");
     event_stream_open(&tail->stream, tail->client, tail->server, target.data);
 }
 
-static void follow(struct tail *tail, const char *path)
+static void follow(struct tail_printer *tail, const char *path)
 {
     struct event_stream *stream = &tail->stream;
     *stream = (struct event_stream){.on_event = on_event, .on_end = on_end, .arg = tail};
@@ -135,14 +135,14 @@ static void follow(struct tail *tail, const char *path)
 
 static int execute(struct client *client, char *const *arguments)
 {
-    static struct tail tail; /* Static, because the signal callback can run until the event loop is closed. */
+    static struct tail_printer tail; /* Static, because the signal callback can run until the event loop is closed. */
     const struct tail_options *options = container_of(client->options, struct tail_options, client);
     OWNED(text_builder) path = {0};
     client_append_pipeline(&path, arguments[0], arguments[1]);
     text_append_format(&path, "/tail?rate=%" PRIu64, options->rate);
     inspect_view_append_parameter(&path, "stream", options->stream);
     inspect_view_append_parameter(&path, "key", options->key);
-    tail = (struct tail){.client = client, .options = options, .server = client->server_index};
+    tail = (struct tail_printer){.client = client, .options = options, .server = client->server_index};
     net_loop_on_signal(client->loop, on_signal, &tail);
     follow(&tail, text_builder_cstr(&path));
     return tail.exit_code;

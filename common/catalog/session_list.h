@@ -8,8 +8,8 @@
  * has. A line consists of:
  * - "-" if the record is retired. A later version has run, and may already have deleted these sessions.
  * - The session layout (common/catalog/session_layout.h).
- * - The description, a JSON object (worker/runtime/sessions/session_record.c). It identifies the record, and is the same on all
- *   workers.
+ * - The description, a JSON object (worker/runtime/sessions/session_record.c). It identifies the record, and is the
+ *   same on all workers.
  *
  * The functions do no I/O. A NULL list is empty. */
 #pragma once

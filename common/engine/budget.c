@@ -204,7 +204,7 @@ static int64_t mark_stage(struct walk *walk, struct stage *stage, const struct k
     if (!stage->timing.holds_values || lost_ms > CLOCK_MS_MAX) return until_ms;
     return affected_until_ms(stage, lost_ms + stage->op->window->hold);
 }
-static void mark_feed(struct walk *walk, struct program_feed feed, int64_t lost_ms);
+static void mark_consumer(struct walk *walk, struct program_consumer consumer, int64_t lost_ms);
 
 static void mark_operators(struct walk *walk, uint32_t index, uint32_t first, const struct key *key, int64_t lost_ms)
 {
@@ -218,16 +218,16 @@ static void mark_operators(struct walk *walk, uint32_t index, uint32_t first, co
     }
     if (lost_ms <= walk->lost_ms[index]) return;
     walk->lost_ms[index] = lost_ms;
-    for (uint32_t i = 0; i < stream->consumers_count; i++) mark_feed(walk, stream->consumers[i], lost_ms);
+    for (uint32_t i = 0; i < stream->consumers_count; i++) mark_consumer(walk, stream->consumers[i], lost_ms);
 }
-static void mark_feed(struct walk *walk, struct program_feed feed, int64_t lost_ms)
+static void mark_consumer(struct walk *walk, struct program_consumer consumer, int64_t lost_ms)
 {
-    const struct program_stream *stream = &walk->p->program->streams[feed.stream];
-    uint32_t entry = stream->inputs[feed.input].entry_operator;
-    if (program_is_table_input(stream, feed.input))
-        (void)mark_stage(walk, &walk->p->stages.by_stream[feed.stream][entry], NULL, lost_ms);
+    const struct program_stream *stream = &walk->p->program->streams[consumer.stream];
+    uint32_t entry = stream->inputs[consumer.input].entry_operator;
+    if (program_is_table_input(stream, consumer.input))
+        (void)mark_stage(walk, &walk->p->stages.by_stream[consumer.stream][entry], NULL, lost_ms);
     else
-        mark_operators(walk, feed.stream, entry, NULL, lost_ms);
+        mark_operators(walk, consumer.stream, entry, NULL, lost_ms);
 }
 /* Records that the stage's results for `key`, or for all keys if it is NULL, may be wrong or missing up to `lost_ms`.
  * Marking only the events that flow downstream would not be enough, because a rollup is also wrong if one of its inputs
@@ -422,7 +422,7 @@ void pipeline_miss_inputs(struct pipeline *p, int64_t until_ms)
         for (uint32_t k = 0; k < stream->inputs_count; k++)
             if (stream->inputs[k].kind != PROGRAM_INPUT_STREAM && !stream->inputs[k].from.is_table_only &&
                 !program_is_table_input(stream, k))
-                mark_feed(&walk, (struct program_feed){.stream = i, .input = k}, with_margin(p, until_ms));
+                mark_consumer(&walk, (struct program_consumer){.stream = i, .input = k}, with_margin(p, until_ms));
     }
 }
 

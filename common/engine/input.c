@@ -181,38 +181,38 @@ static inline struct type_route *find_type_route(struct pipeline *p, struct text
                : search_type_route(p, type);
 }
 
-static inline bool feed_matches(const struct feed *feed)
+static inline bool consumer_matches(const struct route_consumer *consumer)
 {
-    return feed->source == NULL || feed->source->is_matched;
+    return consumer->source == NULL || consumer->source->is_matched;
 }
 
-/* Delivers the event to one feed. Returns false if the feed's source does not match the message. */
-static inline bool deliver_to(struct pipeline *p, const struct event *event, const struct feed *feed)
+/* Delivers the event to one consumer. Returns false if the consumer's source does not match the message. */
+static inline bool deliver_to(struct pipeline *p, const struct event *event, const struct route_consumer *consumer)
 {
-    if (UNLIKELY(!feed_matches(feed))) return false;
-    stream_begin(p, feed->stream);
-    p->current.input = feed->input_index;
-    if (UNLIKELY(feed->input != NULL) && !stream_input_accepts(p, feed->stream, feed->input, event)) {
-        if (p->options.on_reason != NULL) reason_report_branch(p, feed->stream, feed->input, event);
+    if (UNLIKELY(!consumer_matches(consumer))) return false;
+    stream_begin(p, consumer->stream);
+    p->current.input = consumer->input_index;
+    if (UNLIKELY(consumer->input != NULL) && !stream_input_accepts(p, consumer->stream, consumer->input, event)) {
+        if (p->options.on_reason != NULL) reason_report_branch(p, consumer->stream, consumer->input, event);
         return true;
     }
     p->vm.event = event;
-    if (feed->where != NULL) {
-        p->vm.work.mistyped = &p->stages.by_stream[feed->stream]->mistyped;
+    if (consumer->where != NULL) {
+        p->vm.work.mistyped = &p->stages.by_stream[consumer->stream]->mistyped;
         p->vm.work.is_interrupted = false;
-        bool is_true = predicate_is_true(p->predicates, &p->vm, feed->where);
-        if (!stage_passes_event(p, p->stages.by_stream[feed->stream]) || !is_true) return true;
-        counter_add(&p->stages.by_stream[feed->stream]->events_out, 1);
+        bool is_true = predicate_is_true(p->predicates, &p->vm, consumer->where);
+        if (!stage_passes_event(p, p->stages.by_stream[consumer->stream]) || !is_true) return true;
+        counter_add(&p->stages.by_stream[consumer->stream]->events_out, 1);
     }
-    stream_run(p, feed->stream, feed->first_operator, event);
+    stream_run(p, consumer->stream, consumer->first_operator, event);
     return true;
 }
 
 static inline bool deliver_to_all(struct pipeline *p, const struct event *event, const struct type_route *route)
 {
-    const struct feed *feed = route->feeds, *end = feed + route->feeds_count;
+    const struct route_consumer *consumer = route->consumers, *end = consumer + route->consumers_count;
     bool is_routed = false;
-    for (; feed < end; feed++) is_routed |= deliver_to(p, event, feed);
+    for (; consumer < end; consumer++) is_routed |= deliver_to(p, event, consumer);
     return is_routed;
 }
 
@@ -220,13 +220,14 @@ __attribute__((noinline)) static bool deliver_to_candidates(struct pipeline *p, 
                                                             const struct type_route *route)
 {
     bool is_routed = false;
-    uint32_t feed;
+    uint32_t consumer;
     uint64_t steps_left = work_suspend(&p->vm.work);
-    feed_index_find(route->index, &p->vm, event);
+    consumer_index_find(route->index, &p->vm, event);
     work_resume(&p->vm.work, steps_left);
-    while (feed_index_next(route->index, &feed)) is_routed |= deliver_to(p, event, &route->feeds[feed]);
-    /* If the index excluded a matching feed, the event counts as filtered rather than unrouted. */
-    for (uint32_t i = 0; i < route->feeds_count && !is_routed; i++) is_routed = feed_matches(&route->feeds[i]);
+    while (consumer_index_next(route->index, &consumer)) is_routed |= deliver_to(p, event, &route->consumers[consumer]);
+    /* If the index excluded a matching consumer, the event counts as filtered rather than unrouted. */
+    for (uint32_t i = 0; i < route->consumers_count && !is_routed; i++)
+        is_routed = consumer_matches(&route->consumers[i]);
     return is_routed;
 }
 
@@ -257,7 +258,8 @@ __attribute__((noinline)) static void record_mismatch(struct pipeline *p, struct
         type = p->scanner.values[p->program->paths[from->type_path].field].text;
     const struct type_route *route = find_type_route(p, type);
     bool is_routed = false;
-    for (uint32_t i = 0; route != NULL && i < route->feeds_count; i++) is_routed |= feed_matches(&route->feeds[i]);
+    for (uint32_t i = 0; route != NULL && i < route->consumers_count; i++)
+        is_routed |= consumer_matches(&route->consumers[i]);
     if (is_routed && ++mismatch->routed_count < MISMATCH_ROUTED_MIN) return;
     mismatch->type_length = (uint32_t)text_prefix(type, sizeof mismatch->type).length;
     memcpy(mismatch->type, type.data, mismatch->type_length);
@@ -366,12 +368,14 @@ __attribute__((noinline)) static void deliver_to_each(struct pipeline *p, const 
     uint64_t faults = p->vm.work.faults;
     bool is_routed = false;
     resolve_source_types(p, message_type);
-    for (const struct feed *feed = p->routes.feeds, *end = feed + p->routes.feeds_count; feed < end; feed++) {
-        const struct type_route *route = &p->routes.types[feed->type];
-        if (feed->source == NULL ? !route->is_matched : !feed->source->is_accepting) continue;
-        if (p->input.rows_only != TABLES_NONE && !tables_need_input(p, feed->stream, feed->input_index)) continue;
+    for (const struct route_consumer *consumer = p->routes.consumers, *end = consumer + p->routes.consumers_count;
+         consumer < end; consumer++) {
+        const struct type_route *route = &p->routes.types[consumer->type];
+        if (consumer->source == NULL ? !route->is_matched : !consumer->source->is_accepting) continue;
+        if (p->input.rows_only != TABLES_NONE && !tables_need_input(p, consumer->stream, consumer->input_index))
+            continue;
         event->type = route->type;
-        is_routed |= deliver_to(p, event, feed);
+        is_routed |= deliver_to(p, event, consumer);
     }
     determine_outcome(p, is_routed, faults, result);
 }

@@ -6,7 +6,7 @@
 #include "common/engine/time/partitions.h"
 #include "common/engine/time/wall_clock.h"
 
-/* ---- Sources and feeds ---- */
+/* ---- Sources and consumers ---- */
 /* Returns a hash of the source's connector name, topic filter and share name. */
 static uint64_t source_id(const struct program *program, const struct program_from *from)
 {
@@ -68,33 +68,34 @@ bool routes_tests_first_condition(const struct pipeline *p, uint32_t stream, uin
            definition->operators[0].predicate != PROGRAM_NONE;
 }
 
-static struct feed feed_of(const struct pipeline *p, const struct program_feed *from)
+static struct route_consumer consumer_of(const struct pipeline *p, const struct program_consumer *from)
 {
     const struct program_stream *stream = &p->program->streams[from->stream];
     const struct program_input *input = &stream->inputs[from->input];
     uint32_t source = p->routes.source_of_input[p->routes.inputs_first[from->stream] + from->input];
     bool is_where = routes_tests_first_condition(p, from->stream, from->input);
-    return (struct feed){.stream = from->stream,
-                         .input_index = from->input,
-                         .first_operator = input->entry_operator + is_where,
-                         .type = input->type,
-                         .source = source == PROGRAM_NONE ? NULL : &p->routes.sources[source],
-                         .input = input->code.count > 0 ? input : NULL,
-                         .where = is_where ? predicate_get(p->predicates, stream->operators[0].predicate) : NULL};
+    return (struct route_consumer){.stream = from->stream,
+                                   .input_index = from->input,
+                                   .first_operator = input->entry_operator + is_where,
+                                   .type = input->type,
+                                   .source = source == PROGRAM_NONE ? NULL : &p->routes.sources[source],
+                                   .input = input->code.count > 0 ? input : NULL,
+                                   .where =
+                                       is_where ? predicate_get(p->predicates, stream->operators[0].predicate) : NULL};
 }
 
-static void collect_feeds(struct pipeline *p)
+static void collect_consumers(struct pipeline *p)
 {
     const struct program *program = p->program;
     uint32_t inputs = 0;
     for (uint32_t s = 0; s < program->streams_count; s++) inputs += program->streams[s].inputs_count;
-    p->routes.feeds = mem_zalloc_array(inputs + 1, sizeof *p->routes.feeds);
+    p->routes.consumers = mem_zalloc_array(inputs + 1, sizeof *p->routes.consumers);
     for (uint32_t s = 0; s < program->streams_count; s++)
         for (uint32_t i = 0; i < program->streams[s].inputs_count; i++) {
-            struct program_feed feed = {.stream = s, .input = program_input_at(&program->streams[s], i)};
-            enum program_input_kind kind = program->streams[s].inputs[feed.input].kind;
+            struct program_consumer consumer = {.stream = s, .input = program_input_at(&program->streams[s], i)};
+            enum program_input_kind kind = program->streams[s].inputs[consumer.input].kind;
             if (kind == PROGRAM_INPUT_FROM || kind == PROGRAM_INPUT_TYPE)
-                p->routes.feeds[p->routes.feeds_count++] = feed_of(p, &feed);
+                p->routes.consumers[p->routes.consumers_count++] = consumer_of(p, &consumer);
         }
 }
 
@@ -105,10 +106,10 @@ static void collect_type_routes(struct pipeline *p)
     for (uint32_t t = 0; t < program->types_count; t++) {
         const struct program_type *type = &program->types[t];
         struct type_route *route = &p->routes.types[t];
-        *route = (struct type_route){.type = type->name, .feeds_count = type->feeds_count};
-        route->feeds = mem_zalloc_array(type->feeds_count + 1, sizeof *route->feeds);
-        for (uint32_t i = 0; i < type->feeds_count; i++) route->feeds[i] = feed_of(p, &type->feeds[i]);
-        route->index = p->options.on_reason != NULL ? NULL : feed_index_create(&p->vm, p->predicates, type);
+        *route = (struct type_route){.type = type->name, .consumers_count = type->consumers_count};
+        route->consumers = mem_zalloc_array(type->consumers_count + 1, sizeof *route->consumers);
+        for (uint32_t i = 0; i < type->consumers_count; i++) route->consumers[i] = consumer_of(p, &type->consumers[i]);
+        route->index = p->options.on_reason != NULL ? NULL : consumer_index_create(&p->vm, p->predicates, type);
     }
 }
 
@@ -126,11 +127,11 @@ void routes_close(struct pipeline *p)
     free(p->routes.inputs_first);
     free(p->routes.subscriptions);
     free(p->routes.origins);
-    free(p->routes.feeds);
+    free(p->routes.consumers);
     text_builder_free(&p->matched.topic);
     for (uint32_t i = 0; p->routes.types != NULL && i < p->program->types_count; i++) {
-        free(p->routes.types[i].feeds);
-        feed_index_free(p->routes.types[i].index);
+        free(p->routes.types[i].consumers);
+        consumer_index_free(p->routes.types[i].index);
     }
     free(p->routes.types);
 }
@@ -255,7 +256,7 @@ void routes_open(struct pipeline *p)
     p->routes.subscriptions = program_subscriptions(p->program, &p->routes.subscriptions_count);
     formats_open(p);
     collect_type_routes(p);
-    collect_feeds(p);
+    collect_consumers(p);
     routes_mark_sources(p, PIPELINE_INJECTED, text_slice(NULL, 0));
 }
 

@@ -570,10 +570,10 @@ static inline void run_consumer(struct pipeline *p, uint32_t index, uint32_t fir
     stream_run(p, index, first, event);
 }
 
-static bool may_reach_alarm(const struct program *program, const struct program_feed *feed)
+static bool may_reach_alarm(const struct program *program, const struct program_consumer *consumer)
 {
-    const struct program_stream *stream = &program->streams[feed->stream];
-    return stream->leads_to_alarm && !program_is_table_input(stream, feed->input);
+    const struct program_stream *stream = &program->streams[consumer->stream];
+    return stream->leads_to_alarm && !program_is_table_input(stream, consumer->input);
 }
 
 __attribute__((noinline)) static void deliver_to_consumers(struct pipeline *p, const struct program_stream *stream,
@@ -582,19 +582,20 @@ __attribute__((noinline)) static void deliver_to_consumers(struct pipeline *p, c
     struct work *work = &p->vm.work;
     struct work_mark floor = work->floor;
     work->floor = work_mark(work);
-    for (const struct program_feed *feed = stream->consumers, *end = feed + stream->consumers_count; feed < end;
-         feed++) {
-        const struct program_input *input = &p->program->streams[feed->stream].inputs[feed->input];
-        if (UNLIKELY(p->input.rows_only != TABLES_NONE) && !tables_need_input(p, feed->stream, feed->input)) continue;
-        if (UNLIKELY(p->current.is_for_alarm) && !may_reach_alarm(p->program, feed)) continue;
-        stream_begin(p, feed->stream);
-        p->current.input = feed->input;
+    for (const struct program_consumer *consumer = stream->consumers, *end = consumer + stream->consumers_count;
+         consumer < end; consumer++) {
+        const struct program_input *input = &p->program->streams[consumer->stream].inputs[consumer->input];
+        if (UNLIKELY(p->input.rows_only != TABLES_NONE) && !tables_need_input(p, consumer->stream, consumer->input))
+            continue;
+        if (UNLIKELY(p->current.is_for_alarm) && !may_reach_alarm(p->program, consumer)) continue;
+        stream_begin(p, consumer->stream);
+        p->current.input = consumer->input;
         if (!work_charge(work, WORK_STEPS_PER_DELIVERY))
-            (void)budget_mark_input(p, feed->stream, feed->input);
-        else if (LIKELY(input->code.count == 0) || stream_input_accepts(p, feed->stream, input, event))
-            run_consumer(p, feed->stream, input->entry_operator, event);
+            (void)budget_mark_input(p, consumer->stream, consumer->input);
+        else if (LIKELY(input->code.count == 0) || stream_input_accepts(p, consumer->stream, input, event))
+            run_consumer(p, consumer->stream, input->entry_operator, event);
         else if (p->options.on_reason != NULL)
-            reason_report_branch(p, feed->stream, input, event);
+            reason_report_branch(p, consumer->stream, input, event);
     }
     work->floor = floor;
 }

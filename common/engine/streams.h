@@ -250,8 +250,9 @@ struct route_match {
 /* routes.c: the paths from subscriptions to sources, and from sources and event types to streams. */
 struct route_table {
     struct type_route *types; /* Indexed like program->types. */
-    struct feed *feeds; /* All stream inputs that read from a source or an event type, in declaration order. */
-    uint32_t feeds_count;
+    struct route_consumer
+        *consumers; /* All stream inputs that read from a source or an event type, in declaration order. */
+    uint32_t consumers_count;
     uint32_t sources_count;
     struct source *sources; /* One entry per `.from`, in declaration order. */
     uint32_t *source_of_input; /* Maps inputs_first[stream] + input to an index into `sources`, or to PROGRAM_NONE. */
@@ -408,7 +409,7 @@ static inline bool source_is_log(const struct pipeline *p, const struct source *
 }
 
 /* A stream input that receives events from a source or by event type. */
-struct feed {
+struct route_consumer {
     const struct source *source; /* The source that must match the message, or NULL for any source. */
     /* The input whose merge condition must hold, or NULL if there is no condition. */
     const struct program_input *input;
@@ -420,12 +421,12 @@ struct feed {
     const struct predicate_test *where;
 };
 
-struct type_route { /* Lists the feeds that receive the events of one type. */
+struct type_route { /* Lists the consumers that receive the events of one type. */
     struct text type;
-    struct feed *feeds; /* Runtime form of program_type.feeds. Owned by this struct. */
-    uint32_t feeds_count;
+    struct route_consumer *consumers; /* Runtime form of program_type.consumers. Owned by this struct. */
+    uint32_t consumers_count;
     bool is_matched; /* The current event has this type. Updated only if the type depends on the source. */
-    struct feed_index *index; /* Owned by this struct. If NULL, every feed is tested. */
+    struct consumer_index *index; /* Owned by this struct. If NULL, every consumer is tested. */
     _Atomic uint64_t events;
 };
 

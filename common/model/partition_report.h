@@ -6,7 +6,7 @@
 struct partition_status { /* The input log contains this struct. */
     uint64_t topic_hash; /* The text_hash of the topic's name, from BYTES_HASH_SEED. */
     uint32_t number;
-    uint32_t has_backlog; /* Some record has existed since the check before the last one, and is not delivered yet. */
+    uint32_t has_lag; /* Some record has existed since the check before the last one, and is not delivered yet. */
 };
 
 struct partition_report {

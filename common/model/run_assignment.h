@@ -236,7 +236,7 @@ struct run_report {
     const char *sessions; /* The session record of this epoch, once its instance is ready to open. Optional. */
     uint64_t sessions_lost; /* Broker sessions lost during this epoch, together with their queued messages. */
     const char *brokers; /* What the brokers have announced, as a broker list. Optional. */
-    bool is_stateful; /* The pipeline has a feed, so its state and queues must be passed to the next worker. */
+    bool has_feed; /* The pipeline has a feed, so its state and queues must be passed to the next worker. */
     bool has_state; /* The operators have held state at some point in this epoch. */
     const char *state_lost; /* Why an update discarded state at the start of this epoch. Optional. */
     uint32_t claim; /* enum run_claim */

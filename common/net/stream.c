@@ -22,7 +22,7 @@
 #define LINGER_STEP_BYTES (16u << 10) /* Each time this many bytes are discarded, LINGER_MS starts again. */
 #define DISCARDED_BYTES_MAX (32u << 20) /* Twice the largest request body. Further input is not read. */
 #define WARNING_REPEAT_MS 10000u
-#define LISTEN_BACKLOG 1024
+#define ACCEPT_QUEUE_MAX 1024
 
 _Static_assert(NET_ADDRESS_BYTES == SOCKET_ADDRESS_BYTES, "addresses are written by socket_address");
 
@@ -628,7 +628,7 @@ int net_listener_open(struct net_listener **out, uv_loop_t *loop, const char *ad
     *listener = (struct net_listener){.tcp.data = listener, .on_accept = on_accept, .self = self};
     INVARIANT(uv_tcp_init(loop, &listener->tcp) == 0);
     int rc = uv_tcp_bind(&listener->tcp, (const struct sockaddr *)&name, 0);
-    if (rc == 0) rc = uv_listen((uv_stream_t *)&listener->tcp, LISTEN_BACKLOG, on_connection);
+    if (rc == 0) rc = uv_listen((uv_stream_t *)&listener->tcp, ACCEPT_QUEUE_MAX, on_connection);
     if (rc == 0) {
         *out = listener;
         return 0;

@@ -91,14 +91,14 @@ static bool measures_time(const struct program_operator *op)
     return op->kind == OPERATOR_JOIN || op->kind == OPERATOR_THROTTLE || can_time_out(op);
 }
 
-/* Returns a stream at or downstream of the feeds that measures time, or NULL. `seen` is indexed by stream. */
-static const struct program_stream *find_timed(const struct program *program, const struct program_feed *feeds,
+/* Returns a stream at or downstream of the consumers that measures time, or NULL. `seen` is indexed by stream. */
+static const struct program_stream *find_timed(const struct program *program, const struct program_consumer *consumers,
                                                uint32_t count, bool *seen)
 {
     for (uint32_t f = 0; f < count; f++) {
-        const struct program_stream *stream = &program->streams[feeds[f].stream];
-        if (seen[feeds[f].stream] || program_is_table_input(stream, feeds[f].input)) continue;
-        seen[feeds[f].stream] = true;
+        const struct program_stream *stream = &program->streams[consumers[f].stream];
+        if (seen[consumers[f].stream] || program_is_table_input(stream, consumers[f].input)) continue;
+        seen[consumers[f].stream] = true;
         for (uint32_t i = 0; i < stream->operators_count; i++)
             if (measures_time(&stream->operators[i])) return stream;
         stream = find_timed(program, stream->consumers, stream->consumers_count, seen);
@@ -117,7 +117,7 @@ static void warn_of_replay(struct front *front, const struct ast *ast, const str
         for (uint32_t other = 0; other < ast->streams.count; other++)
             seen[other] = other != s && ast->streams.items[other]->source == SOURCE_FROM;
         const struct program_type *type = &program->types[program->streams[s].inputs[0].type];
-        const struct program_stream *timed = find_timed(program, type->feeds, type->feeds_count, seen);
+        const struct program_stream *timed = find_timed(program, type->consumers, type->consumers_count, seen);
         free(seen);
         if (timed != NULL)
             report(front, W035, source->name.at,

@@ -21,7 +21,7 @@ static const struct wire_field report_rows[] = {
     {.key = "sessions", WIRE_STRING, AT(run_report, sessions), .max = LIMIT_SESSION_RECORD_BYTES_MAX},
     {.key = "sessions_lost", WIRE_U64, AT(run_report, sessions_lost)},
     {.key = "brokers", WIRE_STRING, AT(run_report, brokers), .max = BROKER_LIST_BYTES_MAX},
-    {.key = "is_stateful", WIRE_BOOL, AT(run_report, is_stateful)},
+    {.key = "is_stateful", WIRE_BOOL, AT(run_report, has_feed)},
     {.key = "has_state", WIRE_BOOL, AT(run_report, has_state)},
     {.key = "state_lost", WIRE_TRUNCATED, AT(run_report, state_lost)},
     {.key = "claim", WIRE_U32, AT(run_report, claim), .max = RUN_CLAIM_UNSTORED},

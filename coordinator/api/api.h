@@ -46,7 +46,7 @@ struct api {
         struct text_builder own_conditions; /* See backend.shared_conditions. */
         uint64_t received_ms; /* Monotonic time. */
     } peers[LIMIT_RAFT_NODES_MAX + 1]; /* From the gossip of the other coordinators, by node id. */
-    struct reconciliation reconciled; /* Result of the latest planner run. */
+    struct plan_stats reconciled; /* Result of the latest planner run. */
     bool has_reconciled;
     struct job_slots jobs;
     bool has_logged_unknown_peer; /* A warning about gossip from an unknown coordinator has been logged. */

@@ -13,7 +13,7 @@ struct plan_loop {
     struct plan_policy policy;
     struct rng rng;
     void *self;
-    void (*on_reconciled)(void *self, const struct reconciliation *done);
+    void (*on_reconciled)(void *self, const struct plan_stats *done);
     uint32_t in_flight; /* Number of proposals that have not completed. */
     uint32_t refused; /* Number of commands in the current batch that failed. */
     uint64_t backoff_ms;
@@ -78,7 +78,7 @@ static void propose_all(struct plan_loop *planner, const struct command_list *co
 
 static void notify_reconciled(const struct plan_loop *planner, const struct command_list *commands, uint64_t started_ns)
 {
-    struct reconciliation done = {.seconds = (double)(clock_monotonic_ns() - started_ns) / 1e9};
+    struct plan_stats done = {.seconds = (double)(clock_monotonic_ns() - started_ns) / 1e9};
     done.workers_checked = (uint32_t)backend_control(planner->backend)->workers.count;
     for (uint32_t i = 0; i < commands->count; i++)
         if (commands->items[i]->kind == COMMAND_WORKER_LOST) done.workers_lost++;

@@ -8,7 +8,7 @@
 #include "coordinator/sessions/backend.h"
 
 struct plan_loop;
-struct reconciliation { /* Statistics of one planner run. */
+struct plan_stats { /* Statistics of one planner run. */
     double seconds;
     uint32_t workers_checked;
     uint32_t workers_lost;
@@ -19,7 +19,7 @@ struct plan_loop_options {
     struct plan_policy policy;
     uint64_t seed;
     void *self;
-    void (*on_reconciled)(void *self, const struct reconciliation *done); /* May be NULL. */
+    void (*on_reconciled)(void *self, const struct plan_stats *done); /* May be NULL. */
 };
 
 struct plan_loop *plan_loop_new(const struct plan_loop_options *options);

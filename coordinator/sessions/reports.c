@@ -36,7 +36,7 @@ struct pending {
     char *brokers;
     uint64_t seq;
     uint64_t sessions_lost;
-    bool is_stateful, has_state;
+    bool has_feed, has_state;
     char *state_lost;
     uint32_t claim;
     bool is_paused, has_retired_sessions;
@@ -147,7 +147,7 @@ void reports_add(struct reports *reports, const char *worker_id, uint64_t sessio
     pending->state = report->state;
     pending->seq = report->seq;
     pending->sessions_lost = report->sessions_lost;
-    pending->is_stateful = report->is_stateful;
+    pending->has_feed = report->has_feed;
     pending->has_state = report->has_state;
     pending->claim = report->claim;
     pending->standby = report->standby;
@@ -337,7 +337,7 @@ static void fill(struct command *command, struct command_report *item, const str
     item->brokers = command_text(command, text_of(pending->brokers));
     item->seq = pending->seq;
     item->sessions_lost = pending->sessions_lost;
-    item->is_stateful = pending->is_stateful;
+    item->has_feed = pending->has_feed;
     item->has_state = pending->has_state;
     item->claim = pending->claim;
     item->standby = pending->standby;

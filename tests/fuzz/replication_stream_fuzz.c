@@ -103,7 +103,7 @@ static void append_shared_feed(struct bytes_buffer *log, uint64_t now_ms)
          .topic = TEXT("Hot"),
          .payload = bytes_of("1", 1)},
         {.kind = INPUT_MESSAGE, .number = now_ms + 3, .position.offset = 3, .topic = TEXT("in/a"), .payload = payload},
-        {.kind = INPUT_DISCARD, .channel = BACKLOG_QUEUE, .number = 1},
+        {.kind = INPUT_DISCARD, .channel = INPUT_QUEUE_INDEX, .number = 1},
         {.kind = INPUT_MEMBER, .member = 1, .subscription = MEMBER_DELETED, .number = now_ms + 4},
         {.kind = INPUT_MEMBER, .member = 2, .subscription = MEMBER_REMOVED},
     };

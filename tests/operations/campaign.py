@@ -300,7 +300,7 @@ class Campaign:
     def await_start(self, pipeline):
         yield from self.wait(lambda: self.placement_problem(pipeline))
         has_standby = pipeline.view["placements"][0]["standby"] is not None
-        assert has_standby == (pipeline.is_stateful or bool(pipeline.feed_id())), f"wrong mode for {pipeline.rule}"
+        assert has_standby == (pipeline.has_feed or bool(pipeline.feed_id())), f"wrong mode for {pipeline.rule}"
         pipeline.is_checked = True
         pipeline.explain_silence()
 
@@ -389,7 +389,7 @@ class Campaign:
         group = pipeline.view = self.read(pipeline)
         if not group:
             return f"{pipeline.name} cannot be read"
-        if not pipeline.is_stateful and pipeline.servers & self.stopped_servers:
+        if not pipeline.has_feed and pipeline.servers & self.stopped_servers:
             return None  # A direct pipeline waits for its sink.
         for placement in group["placements"]:
             if placement["status"] != "Running":
@@ -401,7 +401,7 @@ class Campaign:
         if not group:
             return f"{pipeline.name} cannot be read"
         for placement in group["placements"]:
-            needs_standby = pipeline.is_stateful or placement["feed_id"] or placement["standby"]
+            needs_standby = pipeline.has_feed or placement["feed_id"] or placement["standby"]
             if needs_standby and self.has_standbys and not (placement["standby"] or {}).get("in_sync"):
                 return f"{pipeline.name} has no standby in sync: {placement}"
         return None

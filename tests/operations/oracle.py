@@ -112,7 +112,7 @@ class Oracle:
     """Runs the model of a rule, and has a ledger for each sink. `error` is the first violation."""
 
     def __init__(self, rule, promises, rows):
-        self.rule, self.is_stateful, self.streams = rule, has_feed(rule), streams_of(rule)
+        self.rule, self.has_feed, self.streams = rule, has_feed(rule), streams_of(rule)
         self.rows = rows  # The group's retained lookup table.
         self.ledgers = {sink: Ledger(promise) for sink, promise in promises.items()}
         self.inputs, self.error = 0, None
@@ -194,10 +194,10 @@ class Oracle:
         ledger = self.ledgers[sink]
         if self.may_repeat_retained and json.loads(message.payload)["result"][::2] == ["Marker", RETAINED]:
             return
-        if self.is_stateful and message.identity is None:
+        if self.has_feed and message.identity is None:
             violation = f"{message.payload} has no identity"
         else:
             # A pause or a neighbour gives a direct MQTT pipeline a feed, so only one copy of a result may have an identity.
-            identity = message.identity if self.is_stateful or self.rule.source != "mqtt" else None
+            identity = message.identity if self.has_feed or self.rule.source != "mqtt" else None
             violation = ledger.add(message.payload, identity, self.paused_after)
         self.error = self.error or (violation and f"sink {sink} ({ledger.promise}): {violation}")

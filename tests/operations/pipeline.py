@@ -25,7 +25,7 @@ class Pipeline:
         self.path, self.servers = f"pipelines/{group.name}/{rule.name}", servers_of(rule)
         self.oracle = Oracle(rule, promises, group.rows)
         self.has_alarms = ABSENCE in self.oracle.streams
-        self.is_stateful = has_feed(rule)  # Some sinks make a rule without state stateful.
+        self.has_feed = has_feed(rule)  # Some sinks require a feed for a rule without state.
         self.is_checked = False  # False while the pipeline is being added or removed.
         self.is_needed = False  # True while a step relies on the pipeline, which must then not be removed.
         self.feed = None  # The setting `feed`.

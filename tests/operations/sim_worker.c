@@ -9,7 +9,7 @@
 
 struct sim_worker {
     struct worker_options options;
-    struct node *node;
+    struct worker_node *node;
 };
 
 static const struct option option_table[] = {

@@ -296,7 +296,7 @@ def can_reshard(pipeline):
 def reshard(test, random, disturb=None):
     """Changes the shards. The load of a stateful MQTT pipeline pauses, because it would be processed twice."""
     pipeline = random.choice(eligible_pipelines(test, reshard))
-    if pipeline.group.source == "broker" and (pipeline.is_stateful or pipeline.feed_id()):
+    if pipeline.group.source == "broker" and (pipeline.has_feed or pipeline.feed_id()):
         yield from test.quiesce(pipeline)
     pipeline.feed = pipeline.name
     now = pipeline.has_filters, pipeline.instances
@@ -391,7 +391,7 @@ def change_feed(test, random):
 def can_change_filter(pipeline):
     """A narrower filter would also delete the rows that a lookup table has from the side topic."""
     has_side_rows = pipeline.rule.is_wide and {"Found", "Over"} & set(pipeline.oracle.streams)
-    return pipeline.feed_id() and pipeline.is_stateful and not has_side_rows
+    return pipeline.feed_id() and pipeline.has_feed and not has_side_rows
 
 
 @requires(can_change_filter)
@@ -563,7 +563,7 @@ def choose_sink_server(test, random, step, servers):
 
 
 def can_queue_outputs(pipeline):
-    return pipeline.is_stateful and pipeline.servers & SINK_SERVERS
+    return pipeline.has_feed and pipeline.servers & SINK_SERVERS
 
 
 @requires(can_queue_outputs)

@@ -88,7 +88,7 @@ static void report(struct run *run, enum run_state state, bool needs_confirm)
         .error = state == RUN_FAILED                                                                        ? "broken"
                  : state == RUN_STARTING && run->standby.phase != LINK_LOST && run->claim == RUN_CLAIM_NONE ? "away"
                                                                                                             : NULL,
-        .is_stateful = run->model->cluster->has_state,
+        .has_feed = run->model->cluster->has_state,
         .has_state = run->last_input > 0,
         .claim = run->claim,
         .standby = epoch_in_phase(run, LINK_IN_SYNC),

@@ -85,7 +85,7 @@ void __wrap_data_thread_join(struct data_thread *thread)
 }
 
 /* ---- Lifecycle ---- */
-static void open_agent(struct node *node)
+static void open_agent(struct worker_node *node)
 {
     uint32_t coordinators = sim_options_of(wire_sim())->coordinators;
     char address[LIMIT_NAME_BYTES_MAX + 16], urls[SIM_COORDINATORS_MAX][24];
@@ -113,10 +113,10 @@ static void open_agent(struct node *node)
                                                                  .ping_misses = 10,
                                                                  .seed = rng_next(sim_rng(wire_sim()))}});
 }
-static struct node *worker_new(const char *name)
+static struct worker_node *worker_new(const char *name)
 {
     OWNED(text_builder) why = {0};
-    struct node *node = mem_zalloc(sizeof *node);
+    struct worker_node *node = mem_zalloc(sizeof *node);
     (void)snprintf(node->worker_id, sizeof node->worker_id, "%s", name);
     list_init(&node->fetches);
     node->metrics = metrics_new();
@@ -139,7 +139,7 @@ static struct node *worker_new(const char *name)
     return node;
 }
 /* Frees a killed worker. Its pending requests can get no response, so their timeouts are fired immediately. */
-static void worker_free(struct node *node)
+static void worker_free(struct worker_node *node)
 {
     struct virtual_loop *loop = wire_loop_of(net_loop_uv(node->loop));
     node_close(node, 0);
@@ -168,13 +168,13 @@ const struct sim_model system_model = {.create = create, .destroy = destroy};
 
 bool system_worker_results(const void *worker, const char *pipeline_id, uint64_t epoch, uint64_t *count)
 {
-    const struct pipeline_slot *entry = host_slot(((const struct node *)worker)->host, pipeline_id);
+    const struct pipeline_slot *entry = host_slot(((const struct worker_node *)worker)->host, pipeline_id);
     if (entry == NULL) return false;
     const struct standby_session *session = entry->standby_session;
     const struct runner *runner = session != NULL ? session->feed->runner : entry->runner;
     /* A promoted runner has the state only once its data thread has opened it. */
     if (runner == NULL || runner->replication->epoch < epoch) return false;
     runner = runner->feed->runner;
-    *count = output_queue_last_number(channel_queue(runner->channels[0])) + runner->feed->backlog.records.count;
+    *count = output_queue_last_number(channel_queue(runner->channels[0])) + runner->feed->input_queue.records.count;
     return true;
 }

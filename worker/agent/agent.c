@@ -383,8 +383,8 @@ void agent_report(struct agent *agent, const struct run_report *report, bool nee
 }
 
 /* ---- Shutdown ---- */
-/* Measures the remaining handover work as stateful instances plus bytes of stopped state. Returns 0 when the handover
- * is complete. */
+/* Measures the remaining handover work as instances with a feed plus bytes of stopped state. Returns 0 when the
+ * handover is complete. */
 static uint64_t work_left(const struct agent *agent)
 {
     struct session_view view = session_get_view(agent->session);

@@ -58,7 +58,7 @@ struct agent *agent_open(const struct agent_options *options);
 /* Reports a status change of an instance. Set needs_confirm if a coordinator must confirm that this worker still owns
  * the instance. */
 void agent_report(struct agent *agent, const struct run_report *report, bool needs_confirm);
-/* Starts a graceful shutdown. Other workers first get time to take over stateful pipelines. The agent then stops all
+/* Starts a graceful shutdown. Other workers first get time to take over pipelines with a feed. The agent then stops all
  * instances, reports them, sends Bye and calls on_exit with status 0. */
 void agent_stop(struct agent *agent);
 /* Aborts any open connections, frees the agent and then calls `done`. */

@@ -50,7 +50,7 @@ struct agent {
     uint32_t labels_count;
 
     struct memory_limits memory;
-    /* During shutdown, polls whether other workers have taken over the stateful pipelines. */
+    /* During shutdown, polls whether other workers have taken over the pipelines with a feed. */
     struct net_timer *handover_timer;
     uint64_t work_left, last_progress_ms, handover_deadline_ms;
     struct net_timer *memory_timer; /* NULL if the process has no memory limit. */

@@ -148,7 +148,7 @@ struct session_view { /* Valid until the next session_step. */
     uint64_t early_commands; /* Commands that arrived before their connection was acknowledged. */
     uint64_t fenced; /* Instances whose broker session was taken over. */
     uint32_t instances[RUN_STATES_COUNT]; /* Number of instances per state, excluding stopped and drained instances. */
-    uint32_t instances_with_state; /* Number of active instances with stateful operators. */
+    uint32_t instances_with_state; /* Number of active instances with a feed. */
     bool is_handing_over; /* An instance is replicating its state to the target of a move, or is stopping with state. */
 };
 struct session_view session_get_view(const struct session *session);

@@ -80,7 +80,7 @@ static struct run_report report_of(const struct tracked_instance *instance)
                                .sessions = instance->sessions,
                                .sessions_lost = instance->sessions_lost,
                                .brokers = instance->brokers,
-                               .is_stateful = instance->is_stateful,
+                               .has_feed = instance->has_feed,
                                .has_state = instance->has_state,
                                .state_lost = instance->state_lost,
                                .claim = instance->claim,
@@ -175,7 +175,7 @@ static void start_instance(struct session *s, struct tracked_instance *instance,
     mem_free_at(&instance->connector);
     mem_free_at(&instance->sessions);
     mem_free_at(&instance->brokers);
-    instance->is_stateful = instance->has_state = instance->is_paused = false;
+    instance->has_feed = instance->has_state = instance->is_paused = false;
     instance->is_stop_requested = false;
     instance->standby = instance->standby_lost = 0;
     instance->claim = RUN_CLAIM_NONE;
@@ -325,10 +325,9 @@ void session_work_instance(struct session *s, const struct run_report *report, b
     if (report->state == RUN_FENCED && instance->state != RUN_FENCED) s->fenced++;
     instance->state = report->state;
     if (report->sessions_lost > instance->sessions_lost) instance->sessions_lost = report->sessions_lost;
-    instance->is_stateful = report->is_stateful;
+    instance->has_feed = report->has_feed;
     instance->has_state |= report->has_state;
-    instance->needs_handover =
-        is_live(instance) && (instance->needs_handover || report->is_stateful || report->has_state);
+    instance->needs_handover = is_live(instance) && (instance->needs_handover || report->has_feed || report->has_state);
     instance->is_paused = report->is_paused;
     instance->has_retired_sessions = report->has_retired_sessions;
     instance->has_volatile_inputs = report->has_volatile_inputs;

@@ -11,7 +11,7 @@
 #include "common/net/ticket.h"
 #include "worker/api/api.h"
 
-enum route_flag {
+enum worker_route_flag {
     ROUTE_BODY = 1, /* The body must be a JSON object. */
     ROUTE_BATCH = 2, /* The body may be up to 16 MiB. */
     ROUTE_LIMITED = 4, /* Requests count against the rate limit. */

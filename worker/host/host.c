@@ -168,7 +168,7 @@ static void close_and_delete_session(struct runner *runner)
 }
 static void close_and_export(struct runner *runner)
 {
-    runner->handoff.is_handed_over = runner->is_stateful;
+    runner->handoff.is_handed_over = runner->has_feed;
     runner_close(runner, CONNECTION_DELETE_SESSION);
 }
 
@@ -319,7 +319,7 @@ static void slot_open_member(struct pipeline_slot *slot)
 static void slot_open_feed(struct pipeline_slot *slot)
 {
     bool is_takeover = slot_take_standby(slot);
-    if (!is_takeover && slot->next->is_stateful) copy_program_store(slot->next);
+    if (!is_takeover && slot->next->has_feed) copy_program_store(slot->next);
     slot_finish_restore(slot);
     slot_set_runner(slot, slot_take_next(slot, &slot->metrics));
     runner_post(slot->runner, is_takeover ? runner_promote : runner_open);
@@ -416,7 +416,7 @@ static void slot_close_runner(struct pipeline_slot *slot, bool delete_session)
             if (is_same_text(member->carrier_id, slot->pipeline_id)) slot_leave_feed(member, delete_session);
         }
     bool is_state_preserved = !slot->host->is_closing || slot->runner->replication->state_dir != NULL;
-    bool has_successor = !delete_session && is_state_preserved && slot->runner->is_stateful;
+    bool has_successor = !delete_session && is_state_preserved && slot->runner->has_feed;
     runner_post(slot->runner, slot_has_exported(slot) ? close_and_export
                               : delete_session        ? close_and_delete_session
                               : has_successor         ? close_and_hand_over

@@ -225,7 +225,7 @@ MUST_CHECK int host_export_part(struct host *host, const char *pipeline_id, stru
 /* ---- Injection and tracing ---- */
 
 /* Injects events and later calls `done` once. Returns ERR_NOT_FOUND for an unknown pipeline and ERR_BUSY if it is not
- * running. `done` is not called in either case. A stateful pipeline skips the events that it has already processed
+ * running. `done` is not called in either case. A pipeline with a feed skips the events that it has already processed
  * under the request's key. Without events, it only returns the result that it has for that key. */
 MUST_CHECK int host_inject(struct host *host, const char *pipeline_id, struct host_request request,
                            const struct host_event *events, size_t events_count, host_injected_fn done, void *arg);

@@ -109,7 +109,7 @@ static void on_build(uv_work_t *work)
     job->built->replication->copy.generation = job->spec.origin.generation;
     copy_program_write(&job->built->assignment, from, job->built->sessions);
     const char *state_dir = job->built->replication->state_dir;
-    if (state_dir != NULL && job->spec.history_ms > 0 && job->built->is_stateful && !job->built->is_member)
+    if (state_dir != NULL && job->spec.history_ms > 0 && job->built->has_feed && !job->built->is_member)
         history_files_enable(state_dir, job->spec.pipeline_id);
 }
 static void job_end(struct build_job *job)

@@ -16,7 +16,7 @@ static enum copy_use use_of(const struct host *host, const struct stored_copy *c
     if (slot->state_jobs > 0 || (slot_is_stopped(slot) && slot->runner != NULL)) return USE_ENDING;
     if (slot_is_stopped(slot)) return USE_NONE;
     if (slot->standby_session != NULL) return USE_STANDBY;
-    return slot->runner != NULL && !slot->runner->is_stateful ? USE_NONE : USE_ASSIGNED;
+    return slot->runner != NULL && !slot->runner->has_feed ? USE_NONE : USE_ASSIGNED;
 }
 
 uint32_t host_list_copies(struct host *host, struct arena *arena, const struct run_copy **out)

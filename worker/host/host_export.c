@@ -155,7 +155,7 @@ static int start(struct host *host, const char *pipeline_id, struct host_export_
     if (count == EXPORTS_MAX) return ERR_FULL;
     if (slot == NULL || slot->runner == NULL) return start_stored(host, pipeline_id, request);
     if (slot->is_runner_closing || slot->successor != NULL) return ERR_BUSY;
-    if (!request.is_engine_only && (slot->runner->is_member || !slot->runner->is_stateful)) return ERR_NOT_FOUND;
+    if (!request.is_engine_only && (slot->runner->is_member || !slot->runner->has_feed)) return ERR_NOT_FOUND;
     take_running(export_new(host, pipeline_id, request), slot->runner);
     return 0;
 }

@@ -96,13 +96,13 @@ static void return_next(struct state_job *job)
 
 static void locate(struct pipeline_slot *slot)
 {
-    bool was_stateful = slot->origin.epoch != 0, is_elsewhere = !slot->origin.is_local;
+    bool had_feed = slot->origin.epoch != 0, is_elsewhere = !slot->origin.is_local;
     if (slot->next->is_member) /* The feed has the state. */
         slot->restore.phase =
             slot->origin.epoch == 0 && slot->next->reshard.shares_count > 0 ? RESTORE_GATHERING : RESTORE_DONE;
     else if (slot->restore.backup_parts > 0)
         slot->restore.phase = RESTORE_DOWNLOADING;
-    else if (!slot->next->is_stateful && (!was_stateful || is_elsewhere))
+    else if (!slot->next->has_feed && (!had_feed || is_elsewhere))
         slot->restore.phase = RESTORE_DONE;
     else if (slot->origin.epoch == 0 && slot->next->reshard.shares_count > 0)
         slot->restore.phase = RESTORE_GATHERING;
@@ -255,13 +255,13 @@ static void on_loaded(struct state_job *job)
 }
 
 /* The inputs behind queued records are already acknowledged. A stateless version that inherits such records therefore
- * runs as a stateful pipeline, until it next starts without any. So does one that must remove alarms. */
+ * runs with a feed, until it next starts without any. So does one that must remove alarms. */
 static void load(struct pipeline_slot *slot)
 {
     struct bytes state = savepoint_state(slot->restore.savepoint);
     if (snapshot_has_queued_records(state) || snapshot_alarm_program(state, &(uint64_t){0}, &(struct bytes){0}))
-        runner_make_stateful(slot->next);
-    if (!slot->next->is_stateful) {
+        runner_require_feed(slot->next);
+    if (!slot->next->has_feed) {
         slot->restore.phase = RESTORE_DONE;
         return;
     }
@@ -396,7 +396,7 @@ void slot_finish_restore(struct pipeline_slot *slot)
     savepoint_release(&slot->restore.savepoint);
     slot->claim = RUN_CLAIM_NONE;
     /* A stateless version leaves the copy until the coordinators release it. */
-    if (!next->is_stateful) return;
+    if (!next->has_feed) return;
     /* The runner supersedes the stored copy. A journal that it does not replace would later pass for current. */
     if (next->replication->state_dir == NULL) copy_store_delete(store, slot_copy(slot));
     stored_copy_set(slot_touch_copy(slot), NULL);

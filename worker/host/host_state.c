@@ -15,10 +15,10 @@ static bool has_current_runner(const struct pipeline_slot *slot)
 {
     return slot->runner != NULL && slot->runner->epoch == slot->epoch;
 }
-static bool is_stateful(const struct pipeline_slot *slot)
+static bool has_feed(const struct pipeline_slot *slot)
 {
-    if (slot_is_serving(slot)) return slot->next != NULL && slot->next->is_stateful;
-    return has_current_runner(slot) && slot->runner->is_stateful;
+    if (slot_is_serving(slot)) return slot->next != NULL && slot->next->has_feed;
+    return has_current_runner(slot) && slot->runner->has_feed;
 }
 bool slot_is_sink_down(const struct pipeline_slot *slot)
 {
@@ -89,7 +89,7 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
                                 .sessions = session_record(slot),
                                 .sessions_lost = sessions_lost,
                                 .brokers = brokers.data,
-                                .is_stateful = is_stateful(slot) || slot->claim == RUN_CLAIM_READY,
+                                .has_feed = has_feed(slot) || slot->claim == RUN_CLAIM_READY,
                                 .claim = reported_claim(slot),
                                 .has_state = slot->has_state,
                                 .state_lost = slot->state_lost,
@@ -172,7 +172,7 @@ void slot_refresh_state(struct pipeline_slot *slot)
         error = channel_error(slot->host, channel, &why);
         connector = channel->status.last_error == NULL || channel->status.is_worker_independent ? NULL : channel->name;
     }
-    bool is_sink_down = state == RUN_STARTING && error != NULL && is_stateful(slot) && are_sources_connected(runner) &&
+    bool is_sink_down = state == RUN_STARTING && error != NULL && has_feed(slot) && are_sources_connected(runner) &&
                         !awaits_tables(slot);
     slot->needs_report |= is_sink_down != slot->runner->status.is_sink_down;
     slot->runner->status.is_sink_down = is_sink_down;

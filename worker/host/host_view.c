@@ -237,7 +237,7 @@ static void pipeline_series(struct series *s, struct slot_metrics *m)
 static void state_series(struct series *s, struct slot_metrics *m, struct runner *runner)
 {
     struct state_series *own = &runner->series;
-    if (!runner->is_stateful) return;
+    if (!runner->has_feed) return;
     m->in_sync = gauge(s, "perun_pipeline_standby_in_sync", "1 if a standby has the complete state of the pipeline");
     m->state_bytes = gauge(s, "perun_pipeline_state_bytes", "Size of the pipeline's operator state in bytes");
     m->state_budget = gauge(s, "perun_pipeline_state_budget_bytes", "State budget of the pipeline in bytes");

@@ -35,7 +35,7 @@ void commit_group_on_timeout(struct commit_group *group, uint64_t now_ms)
     group->limited_until_ms = now_ms + group->limited_ms;
 }
 
-/* A window counts as full at its peak, which a source without a backlog seldom reaches. A peak of up to
+/* A window counts as full at its peak, which a source without lag seldom reaches. A peak of up to
  * COMMIT_GROUP_INPUTS is ignored, because it can result from the size of the groups. */
 void source_window_on_synced(struct source_window *window, uint64_t duration_ms)
 {

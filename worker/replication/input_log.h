@@ -55,12 +55,13 @@ enum input_kind {
     INPUT_STAGED = 22,
     /* `payload` is the segment file with the id `number`. These records precede the snapshot on a replication link. */
     INPUT_SEGMENT = 23,
-    /* Removes `number` records from the index `position.offset` of the queue `channel`. For the input backlog,
+    /* Removes `number` records from the index `position.offset` of the queue `channel`. For the input queue,
      * `payload` has a uint64_t for each member number, which counts the messages that this member has lost. Here and in
      * INPUT_SETTLED and INPUT_SINK_POSITIONS, a `topic` selects the queue of the removed connector with that name. */
     INPUT_DISCARD = 24,
     INPUT_SINK_POSITIONS = 25, /* `payload` replaces the channel's sink positions from byte `position.offset` on. */
-    /* Like INPUT_RESTART, for inputs that are missing from the backlog up to the sequence number `position.offset`. */
+    /* Like INPUT_RESTART, for inputs that are missing from the input queue up to the sequence number `position.offset`.
+     */
     INPUT_GAP = 26,
     /* `payload` replaces state_copy.program, and `subscription` is an enum program_effect. Later records refer to the
      * channels of that program. On a replication link, one such record precedes the snapshot. Unless `number` is 0, the
@@ -68,7 +69,8 @@ enum input_kind {
     INPUT_PROGRAM = 27,
     /* The engine has the state for the last INPUT_PROGRAM. `number` is 1 if that needed a long conversion. */
     INPUT_CONVERTED = 28,
-    /* The member processes the next `number` inputs of the backlog. `subscription` is 1 if it has then caught up. */
+    /* The member processes the next `number` inputs of the input queue. `subscription` is 1 if it has then caught up.
+     */
     INPUT_NEXT = 29,
     INPUT_MEMBER = 30, /* `subscription` is an enum member_change. */
     INPUT_RETAINED = 31, /* The member processes the oldest of its retained messages. See MEMBER_RETAINED. */
@@ -85,12 +87,12 @@ enum input_kind {
 enum member_change {
     MEMBER_ADDED = 0, /* `topic` is its pipeline id. It is behind from the time `number` on. */
     MEMBER_REMOVED = 1,
-    MEMBER_BEHIND = 2, /* Later inputs wait in the input backlog. The engine's time is `number`. */
+    MEMBER_BEHIND = 2, /* Later inputs wait in the input queue. The engine's time is `number`. */
     MEMBER_FROZEN = 3, /* It takes no more inputs, unless MEMBER_BEHIND follows. */
     MEMBER_FETCHED = 4, /* It has the first retained messages of the filters in `payload`. */
     MEMBER_FLUSHED = 5, /* The engine processes the events that wait for the watermark. */
     /* Adds to the member's retained messages. `payload` has an INPUT_RETAINED record with the content of each, whose
-     * `position.offset` is the sequence number of the input that precedes it in the input backlog. */
+     * `position.offset` is the sequence number of the input that precedes it in the input queue. */
     MEMBER_RETAINED = 6,
     MEMBER_DELETED = 7, /* The engine removes all alarms at the time `number`. */
     /* `number` is 1 when the carrier has connected without its session, and 0 when the member has marked its lookup
@@ -108,10 +110,10 @@ static inline bool input_kind_has_time(enum input_kind kind) /* True for the rec
 #define INPUT_DIVERGED UINT64_MAX /* A standby sends this instead of a count if its output hash differs. */
 struct input_record { /* A decoded record borrows from the input buffer. */
     enum input_kind kind;
-    /* The input is for all pipelines of the feed, and waits in the input backlog for those that are behind. Applies to
+    /* The input is for all pipelines of the feed, and waits in the input queue for those that are behind. Applies to
      * clock readings, listening states, partitions, restarts and clock steps. A message always has this effect. */
     bool is_broadcast;
-    /* For INPUT_MESSAGE. No pipeline that is behind reads the topic, so it skips the input backlog. */
+    /* For INPUT_MESSAGE. No pipeline that is behind reads the topic, so it skips the input queue. */
     bool is_unqueued;
     uint16_t member; /* The target of a record that is neither a message nor a broadcast. 0 is the feed's runner. */
     uint16_t channel; /* Channel index, for records that refer to a channel. */

@@ -96,7 +96,7 @@ static void schedule_tick(struct journal *j)
 /* ---- Snapshot files ---- */
 static bool needs_journal(const struct replication *replication)
 {
-    return replication->state_dir != NULL && replication->is_stateful;
+    return replication->state_dir != NULL && replication->is_enabled;
 }
 static struct journal_file *new_file(struct replication *replication, bool is_synced)
 {
@@ -602,13 +602,13 @@ int journal_read(struct replication *replication, const char *state_dir, enum jo
     struct journal_status status;
     (void)journal_scan(state_dir, replication->pipeline_id, replay_block, &replay, &status);
     *verdict = status.verdict;
-    if (replication->backlog_error != 0) {
+    if (replication->input_queue_error != 0) {
         text_builder_clear(why);
-        *verdict = replication->backlog_error == ERR_IO ? JOURNAL_IO_ERROR : JOURNAL_DAMAGED;
+        *verdict = replication->input_queue_error == ERR_IO ? JOURNAL_IO_ERROR : JOURNAL_DAMAGED;
         errno = EIO;
     }
     if (*verdict == JOURNAL_IO_ERROR) return ERR_IO;
-    if (replay.is_refused && replication->backlog_error == 0) return ERR_UNSUPPORTED;
+    if (replay.is_refused && replication->input_queue_error == 0) return ERR_UNSUPPORTED;
     if (!replay.has_snapshot) return ERR_CORRUPT;
     int rc = buffer_verify(&replication->buffer);
     if (rc == ERR_IO) *verdict = JOURNAL_IO_ERROR;

@@ -62,7 +62,7 @@ struct primary {
     uint64_t seeded_serial; /* The last segment file that was sent. */
     size_t snapshot_bytes;
     struct fork_snapshot *snapshot; /* The forked snapshot in progress, or NULL. */
-    struct bytes_buffer state, backlog; /* The large snapshot being sent, and the records queued since it was taken. */
+    struct bytes_buffer state, pending; /* The large snapshot being sent, and the records queued since it was taken. */
     size_t state_offset;
     bool has_permit; /* This transfer is counted in data_thread.large_snapshots. */
     bool is_refusal_logged;
@@ -160,7 +160,7 @@ void primary_replicate(struct replication *replication, const struct input_recor
             p->converted = p->sent;
             p->convert_until_ms = uv_now(p->timer.loop) + load_timeout_ms(replication);
         }
-        struct bytes_buffer *out = is_snapshot_pending(p) ? &p->backlog : net_stream_out(p->link);
+        struct bytes_buffer *out = is_snapshot_pending(p) ? &p->pending : net_stream_out(p->link);
         size_t before = out->length;
         input_record_write(out, record);
         if (replication->series.log_bytes != NULL) metric_add(replication->series.log_bytes, out->length - before);
@@ -182,7 +182,7 @@ static void drop_snapshot(struct primary *p)
     p->replication->thread->large_snapshots -= p->has_permit;
     p->has_permit = false;
     snapshot_free_async(&p->replication->thread->loop, &p->state);
-    bytes_buffer_free(&p->backlog);
+    bytes_buffer_free(&p->pending);
 }
 static void drop_link(struct primary *p)
 {
@@ -362,7 +362,7 @@ static void send_chunk(struct primary *p)
     bytes_buffer_append(net_stream_out(p->link), p->state.data + p->state_offset, chunk);
     p->state_offset += chunk;
     if (chunk == left) {
-        bytes_buffer_append(net_stream_out(p->link), p->backlog.data, p->backlog.length);
+        bytes_buffer_append(net_stream_out(p->link), p->pending.data, p->pending.length);
         drop_snapshot(p);
     }
     (void)uv_timer_stop(&p->timer); /* The transfer has made progress, so write_out restarts the timeout. */
@@ -556,7 +556,7 @@ static void connect_to_standby(struct primary *p)
 static void flush_link(struct primary *p)
 {
     if (!is_replicating(p)) return;
-    if (p->backlog.length > LAG_BYTES_MAX) {
+    if (p->pending.length > LAG_BYTES_MAX) {
         fail_link(p, TOO_SLOW);
         return;
     }

@@ -48,7 +48,7 @@ struct replication_events {
     void (*on_status)(void *self, enum replication_status status);
 };
 
-struct state_series { /* Metrics of a stateful pipeline. The pointers are NULL if metrics are disabled. */
+struct state_series { /* Metrics of a pipeline with a feed. The pointers are NULL if metrics are disabled. */
     struct metric *ack_seconds, *log_bytes, *diverged, *outputs_repeated;
 };
 
@@ -57,7 +57,7 @@ struct replication {
     const struct replication_events *events;
     void *self;
     char *pipeline_id; /* Owned. The other pointers of this group are borrowed. */
-    bool is_stateful;
+    bool is_enabled; /* False for a direct pipeline, which has no input log. */
     const char *state_dir; /* Directory of the journal, or NULL. */
     bool is_state_synced; /* Sync the journal after every write. */
     bool may_lack_journal; /* A standby accepts a snapshot that it cannot write to disk. */
@@ -83,8 +83,8 @@ struct replication {
     struct standby_link *standby_link; /* NULL unless the records come from a primary. */
     struct journal *journal; /* NULL if the state is not stored on disk. */
     bool is_journal_stalled; /* Nothing may be committed or sent. See journal.h. */
-    /* The error of queue_read if a standby or a replay has stopped at an unreadable part of its input backlog. */
-    int backlog_error;
+    /* The error of queue_read if a standby or a replay has stopped at an unreadable part of its input queue. */
+    int input_queue_error;
     uint64_t outputs_hash; /* Hash of all outputs since the last INPUT_HASH or the snapshot. */
 };
 

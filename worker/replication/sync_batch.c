@@ -60,8 +60,8 @@ static uint64_t run_tasks(struct list *tasks, uint64_t step_ms)
     return longest_ms;
 }
 
-/* A loop iteration reads only a part of a source's backlog. While further iterations find records, a batch waits for
- * them, at most as long as the previous batch took. It never waits for a source that has nothing ready. */
+/* A loop iteration reads only a part of a lagging source's records. While further iterations find records, a batch
+ * waits for them, at most as long as the previous batch took. It never waits for a source that has nothing ready. */
 static bool should_gather(struct sync_batch *batch, uint64_t now_ms)
 {
     size_t before = batch->bytes;

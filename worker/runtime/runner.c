@@ -11,7 +11,7 @@
 #define SETTLE_UNREACHABLE_MS 1000u /* Replaces SETTLE_TIMEOUT_MS if a connection is down and unlikely to respond. */
 /* How long a runner with a successor sends queued outputs. Its sinks then close within 2 s, which must be over
  * before the coordinators start the successor after 3.5 s. */
-#define SETTLE_BACKLOG_MS 500u
+#define SETTLE_QUEUES_MS 500u
 #define LAST_OUTPUTS_MS 10000u /* The limit for struct last_outputs. */
 #define DRAIN_POLL_MS 20u
 #define DRAIN_BUSY_MS 1000u /* How long a draining member waits for a source that is never quiet. */
@@ -99,7 +99,7 @@ static void on_drain_timer(uv_timer_t *timer)
         return;
     }
     bool keeps_up = uv_now(timer->loop) >= runner->data->drain_started_ms + DRAIN_BUSY_MS &&
-                    (carrier->data->health.backlog_samples & 1) == 0;
+                    (carrier->data->health.lag_samples & 1) == 0;
     if (!keeps_up && runner->feed->time.quiet_ms <= runner->data->drain_started_ms) {
         listening_on_ready(source);
         return;
@@ -143,10 +143,10 @@ static void runner_log_undelivered(const struct runner *runner)
                   dropped, runner->data->outputs_undelivered);
 }
 
-/* A stateful pipeline passes its suspended input on with the state. */
+/* A pipeline with a feed passes its suspended input on with the state. */
 static bool has_input_to_finish(const struct runner *runner)
 {
-    return runner->data->suspended.channel != NULL && !runner->is_stateful && runner->data->phase == RUNNER_SETTLING &&
+    return runner->data->suspended.channel != NULL && !runner->has_feed && runner->data->phase == RUNNER_SETTLING &&
            runner->handoff.how == CONNECTION_KEEP_SESSION;
 }
 
@@ -165,10 +165,10 @@ static void on_closing_slice(uv_timer_t *timer)
 static bool awaits_queue(const struct channel *channel)
 {
     const struct runner *runner = channel->runner;
-    if (!runner_has_queues(runner) || !is_busy(channel)) return false;
+    if (!runner->has_feed || !is_busy(channel)) return false;
     if (!runner->handoff.is_handed_over) return true;
     if (channel->data->phase != CHANNEL_READY) return false;
-    return !runner->data->leaves_backlog ||
+    return !runner->data->leaves_queued_outputs ||
            (channel->class->source != NULL && channel->data->settled < channel->data->published);
 }
 
@@ -346,11 +346,11 @@ static void on_closed(void *self)
         runner_close(channel->runner, channel->runner->handoff.how);
 }
 
-static void on_backlog_timer(uv_timer_t *timer)
+static void on_queues_timer(uv_timer_t *timer)
 {
     struct runner *runner = timer->data;
     if (runner->data->phase != RUNNER_SETTLING) return;
-    runner->data->leaves_backlog = true;
+    runner->data->leaves_queued_outputs = true;
     runner_check_settled(runner);
 }
 
@@ -373,7 +373,7 @@ static void start_edit(struct runner *runner)
     if (input->needs_ack && input->channel->data->connection != NULL)
         channel_ack_when_safe(input->channel, input->message.ack, false);
     input->needs_ack = false;
-    runner->data->leaves_backlog = true;
+    runner->data->leaves_queued_outputs = true;
 }
 
 /* Closes the sinks that an edit does not pass on, and returns true until they are closed. The runner keeps running
@@ -424,8 +424,7 @@ void runner_close(struct runner *runner, enum connection_close how)
         replication_stop_grouping(runner->replication);
     start_settling(runner, RUNNER_SETTLING);
     if (has_input_to_finish(runner)) (void)uv_timer_start(&runner->data->due, on_closing_slice, 1, 0);
-    if (runner->handoff.is_handed_over)
-        (void)uv_timer_start(&runner->data->due, on_backlog_timer, SETTLE_BACKLOG_MS, 0);
+    if (runner->handoff.is_handed_over) (void)uv_timer_start(&runner->data->due, on_queues_timer, SETTLE_QUEUES_MS, 0);
     runner_check_settled(runner);
 }
 
@@ -489,7 +488,7 @@ static void on_settled(void *self, uint32_t failed)
 static void on_capacity(void *self)
 {
     const struct channel *channel = self;
-    if (!runner_has_queues(channel->runner)) {
+    if (!channel->runner->has_feed) {
         runner_resume_inputs(channel->runner);
         return;
     }
@@ -713,7 +712,7 @@ int runner_discard_queue(struct runner *runner, struct text connector, struct ho
 
 /* ---- Pausing ----
  *
- * A paused runner is behind, so the input backlog receives its inputs. Without one, the engine treats the pause
+ * A paused runner is behind, so the input queue receives its inputs. Without one, the engine treats the pause
  * as downtime, so that it does not count as silence of the devices. */
 
 void runner_pause(struct runner *runner)

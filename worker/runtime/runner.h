@@ -192,7 +192,7 @@ struct runner {
     void (*on_report)(struct thread_task *task);
     struct metric *processing_seconds; /* NULL if metrics are disabled. */
     struct state_series series;
-    bool is_stateful; /* The pipeline has a feed (vpl/program/feed.h), or runner_make_stateful was called. */
+    bool has_feed; /* The pipeline has a feed (vpl/program/feed.h), or runner_require_feed was called. */
     uint64_t buffer_bytes; /* The limit for the queues. */
     bool blocks_when_full; /* A full buffer stops the inputs, and nothing is discarded. */
     bool reads_ahead; /* The runner has sources, and none of them is a log. */
@@ -232,7 +232,7 @@ MUST_CHECK int runner_create_inheriting(struct runner **out, const struct runner
 bool runner_is_recorded(const struct runner *runner, const struct run_assignment *spec);
 /* Gives the runner a journal and a standby even if its program is stateless. Its state then consists of the pending
  * outputs and the progress of its sources. Call before loading a snapshot. */
-void runner_make_stateful(struct runner *runner);
+void runner_require_feed(struct runner *runner);
 /* Returns a file sink of the runner if the worker has no --workdir. Otherwise returns NULL. */
 const struct channel *runner_refused_file_sink(const struct runner *runner);
 /* True if the runner has queues, so that runner_edit can replace it and keep its feed. */

@@ -95,8 +95,7 @@ static int make_program(struct build_context *build)
                                        .is_declined = spec->declines_feed,
                                        .is_requested = spec->requests_feed,
                                        .dead_letters = feed_find_connector(&options, spec->dead_letter.connector)};
-        build->runner->is_stateful =
-            spec->feed.id != NULL || feed_reason_of(build->runner->program, context) != FEED_NONE;
+        build->runner->has_feed = spec->feed.id != NULL || feed_reason_of(build->runner->program, context) != FEED_NONE;
     }
     vpl_connectors_free(connectors, spec->connectors_count);
     return rc;
@@ -619,8 +618,8 @@ static void configure_journal(struct runner *runner, const struct runner_spec *f
 {
     struct text disk = text_of(from->spec->state_disk);
     bool is_requested = text_is(disk, "lazy") || text_is(disk, "sync");
-    runner->replication->is_stateful = runner->is_stateful;
-    runner->is_state_dir_missing = is_requested && from->state_dir == NULL && runner->is_stateful && !runner->is_member;
+    runner->replication->is_enabled = runner->has_feed;
+    runner->is_state_dir_missing = is_requested && from->state_dir == NULL && runner->has_feed && !runner->is_member;
 }
 const struct channel *runner_refused_file_sink(const struct runner *runner)
 {
@@ -644,18 +643,18 @@ static void make_queues(struct runner *runner, const struct run_assignment *spec
     runner->reads_ahead = runner->inputs_count > 0 && !reads_log;
     /* A waiting shard must not claim a copy, because its next epoch would load that instead of importing its keys. */
     if (runner->reshard.phase == RUN_RESHARD_WAITING) return;
-    /* The broker's queue is too small for a pause, so even a direct pipeline then needs an input backlog. */
-    if (spec->is_group_paused && runner->reads_ahead) runner_make_stateful(runner);
+    /* The broker's queue is too small for a pause, so even a direct pipeline then needs an input queue. */
+    if (spec->is_group_paused && runner->reads_ahead) runner_require_feed(runner);
     /* Without a queue, a file sink that may not write would stop the inputs and the other sinks. */
-    if (runner_refused_file_sink(runner) != NULL) runner_make_stateful(runner);
+    if (runner_refused_file_sink(runner) != NULL) runner_require_feed(runner);
 }
-void runner_make_stateful(struct runner *runner)
+void runner_require_feed(struct runner *runner)
 {
-    runner->is_stateful = runner->replication->is_stateful = true;
+    runner->has_feed = runner->replication->is_enabled = true;
 }
 bool runner_is_editable(const struct runner *runner)
 {
-    return runner_has_queues(runner);
+    return runner->has_feed;
 }
 /* The last reference can belong to the control loop, which must not touch the feed's buffer. */
 static void free_member(struct runner *runner)

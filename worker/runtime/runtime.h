@@ -87,16 +87,16 @@ struct output_queues {
     uint32_t count, channels_count;
 };
 
-#define BACKLOG_QUEUE UINT16_MAX /* Selects the input backlog in an INPUT_DISCARD record. */
+#define INPUT_QUEUE_INDEX UINT16_MAX /* Selects the input queue in an INPUT_DISCARD record. */
 #define DAMAGED_QUEUE_FIX "check the disk of the worker's state directory, and do not delete files in it"
 
-struct input_backlog { /* See backlog.c. */
+struct input_queue { /* See input_queue.c. */
     struct queue records;
     uint64_t last; /* The sequence number of the newest input. Consecutive numbers reveal a gap. */
     struct bytes_buffer scratch;
 };
 
-struct cursor { /* A pipeline's position in the input backlog. It is part of the snapshot. */
+struct cursor { /* A pipeline's position in the input queue. It is part of the snapshot. */
     uint64_t is_behind; /* Unless this is 1, inputs reach the engine at once, and the other fields are 0. */
     uint64_t index; /* The index of the next input. */
     uint64_t sequence; /* The sequence number of the last input that was processed. */
@@ -109,7 +109,7 @@ struct member {
     uint16_t number;
     struct runner *runner; /* NULL until the log has a program for it. */
     struct cursor cursor;
-    struct discard_totals discards; /* Of its output queues and of the input backlog. */
+    struct discard_totals discards; /* Of its output queues and of the input queue. */
     bool is_converting; /* The thread pool has the state, and the runner's engine is empty. See edit.c. */
     bool is_touched; /* The current batch has changed the runner by more than a message without outputs. */
     uint32_t batch_inputs; /* The messages of the current batch that match a member of a shared feed. */
@@ -135,8 +135,8 @@ struct member {
     bool is_listed; /* See run_feed.members. */
     bool has_commits; /* deferred_release has run one of its actions. */
     bool must_restart; /* The engine's state was replaced by an older one. */
-    int read_error; /* The errno of the last attempt to read a segment file of the input backlog, or 0. */
-    uint64_t processed; /* The number of inputs that it has taken from the input backlog or lost. */
+    int read_error; /* The errno of the last attempt to read a segment file of the input queue, or 0. */
+    uint64_t processed; /* The number of inputs that it has taken from the input queue or lost. */
     uint64_t last_record, last_discard; /* The values of replication.records after these records. */
     struct backlog_watch watch;
     struct message_count waiting;
@@ -159,7 +159,7 @@ struct feed { /* See feed.h. */
     } run;
     bool was_full; /* The inputs were stopped for lack of space. */
     struct replication replication;
-    struct input_backlog backlog;
+    struct input_queue input_queue;
     struct deferred_queue deferred;
     struct bytes_buffer reports; /* Pointers to the runner reports that wait for a sync of the journal. */
     struct timekeeping time;
@@ -274,7 +274,7 @@ struct table_load { /* The loading of table rows from one channel. See tables.c.
     uint64_t retry_at_ms; /* Loop time. */
     uint64_t backoff_ms; /* The minimum time between the end of this load and the next load. */
     uint64_t ended_ms; /* Loop time at which the last load ended, or 0. */
-    uint64_t rows_ms; /* The time of all rows of this attempt. During an input backlog, it is the cursor's time. */
+    uint64_t rows_ms; /* The time of all rows of this attempt. During an input queue, it is the cursor's time. */
     uint64_t load_ms; /* The wall-clock time that identifies this attempt. Several attempts can share rows_ms. */
     struct bytes_buffer records; /* The messages as INPUT_ROWS records. */
     size_t applied_bytes;
@@ -389,7 +389,7 @@ struct runner_data {
     enum runner_phase phase; /* Changed only by runner_enter. */
     bool is_paused; /* See runner_pause. */
     bool is_frozen; /* No input or timer changes the state, because other shards own or will own it. */
-    bool leaves_backlog; /* A closing runner passes no more outputs to its connections. */
+    bool leaves_queued_outputs; /* A closing runner passes no more outputs to its connections. */
     struct last_outputs { /* A deleted pipeline waits longer for its sinks, because it has removed its alarms. */
         uint64_t until_ms; /* Loop time, or 0. */
         uint64_t queued; /* The number of queued outputs at the last check. */
@@ -406,7 +406,7 @@ struct runner_data {
     uint64_t due_ms; /* Deadline of `due`, or UINT64_MAX if the timer is stopped. */
     uv_timer_t counts_timer; /* A carrier's timer for feed_publish_counts. */
     struct output_queues queues;
-    void (*on_caught_up)(struct runner *runner); /* Called when the input backlog becomes empty. */
+    void (*on_caught_up)(struct runner *runner); /* Called when the input queue becomes empty. */
     void (*on_fetched)(struct runner *runner); /* Called after the first batch of retained messages. */
     struct output_id last_output_id;
     uint32_t channels_open;
@@ -445,7 +445,7 @@ struct runner_data {
     uint64_t rejected; /* Events that operators rejected at the state budget. */
     struct text_builder scratch;
     struct injection *injection; /* The injection in progress, which captures outputs. */
-    struct injection_keys injection_keys; /* Empty unless the runner is stateful. */
+    struct injection_keys injection_keys; /* Empty unless the runner has a feed. */
     struct tracer *tracer; /* NULL unless the pipeline is being traced. */
     struct traced_deliveries *deliveries; /* NULL unless the pipeline is being traced. */
     const struct channel *input; /* Channel of the current input. NULL for injected events and between inputs. */
@@ -462,16 +462,10 @@ static inline bool runner_is_settling(const struct runner *runner)
     return runner->data->phase == RUNNER_SETTLING || runner->data->phase == RUNNER_FINISHING;
 }
 
-/* True if outputs wait in queues, so that an input can be acknowledged as soon as it is committed. */
-static inline bool runner_has_queues(const struct runner *runner)
-{
-    return runner->is_stateful;
-}
-
 /* A log retains its own records, so its pipeline does not read ahead. */
 static inline bool runner_can_queue_inputs(const struct runner *runner)
 {
-    return runner_has_queues(runner) && runner->reads_ahead;
+    return runner->has_feed && runner->reads_ahead;
 }
 
 static inline bool runner_is_open(const struct runner *runner) /* Accepts NULL. */
@@ -479,13 +473,13 @@ static inline bool runner_is_open(const struct runner *runner) /* Accepts NULL. 
     return runner != NULL && runner->data->phase != RUNNER_BUILT && runner->data->phase != RUNNER_CLOSED;
 }
 
-/* True if new inputs go to the input backlog instead of the engine. */
+/* True if new inputs go to the input queue instead of the engine. */
 static inline bool runner_is_behind(const struct runner *runner)
 {
     return runner->member->cursor.is_behind || (runner->data->loads.is_active && runner_can_queue_inputs(runner));
 }
 
-/* True if neither inputs nor timers may reach the engine. The runner is then behind, if it has an input backlog. */
+/* True if neither inputs nor timers may reach the engine. The runner is then behind, if it has an input queue. */
 static inline bool runner_is_halted(const struct runner *runner)
 {
     return runner->data->is_paused || runner->member->is_converting ||
@@ -567,9 +561,9 @@ struct member *feed_member(const struct feed *feed, uint32_t number); /* Or NULL
 uint16_t feed_unused_number(const struct feed *feed);
 struct member *feed_add_member(struct feed *feed, uint16_t number, struct text id); /* The number must be unused. */
 void feed_remove_member(struct member *member); /* Frees it. Its runner must not be open or converting. */
-void feed_clear(struct feed *feed); /* Removes the members and empties the input backlog. */
+void feed_clear(struct feed *feed); /* Removes the members and empties the input queue. */
 
-/* ---- backlog.c ---- */
+/* ---- input_queue.c ---- */
 
 /* Appends a record to the log, if there is one, and addresses it to the member. */
 void member_log(struct member *member, struct input_record record);
@@ -583,21 +577,21 @@ void cursor_finish(struct member *member, bool has_caught_up);
 void cursor_take(struct member *member, uint64_t time_ms); /* Moves the cursor past its next input. */
 void cursor_start(struct member *member, uint64_t time_ms); /* Makes the member behind, unless it already is. */
 /* Returns the number of messages that wait for the member. Records that were not examined yet count as messages. */
-uint64_t backlog_count_messages(struct member *member);
-void backlog_append(struct feed *feed, const struct input_record *record);
-void backlog_remove(struct feed *feed, struct queue_range range); /* Adjusts the cursors. */
+uint64_t input_queue_count_messages(struct member *member);
+void input_queue_append(struct feed *feed, const struct input_record *record);
+void input_queue_remove(struct feed *feed, struct queue_range range); /* Adjusts the cursors. */
 /* Reads an input, with the index of its channel in the runner. `runner` may be NULL. The errors are those of
  * queue_read. */
-MUST_CHECK int backlog_read(struct feed *feed, const struct runner *runner, uint64_t index, struct input_record *out,
-                            uint64_t *sequence);
+MUST_CHECK int input_queue_read(struct feed *feed, const struct runner *runner, uint64_t index,
+                                struct input_record *out, uint64_t *sequence);
 /* Returns the member's filter that matches the topic, or NULL. */
 const struct connection_filter *runner_match(const struct runner *runner, struct text topic);
 /* True for a message that the member subscribes to. A member without a runner reads every message. */
 bool member_reads(const struct member *member, const struct input_record *record);
 /* Writes the payload of the INPUT_DISCARD record for this range to *out, which must be empty. */
-void backlog_count_losses(struct feed *feed, struct queue_range range, struct bytes_buffer *out);
-void backlog_write(const struct feed *feed, struct bytes_buffer *out); /* Includes the cursor of member 0. */
-bool backlog_load(struct feed *feed, struct bytes in); /* Returns false if the bytes are malformed. */
+void input_queue_count_losses(struct feed *feed, struct queue_range range, struct bytes_buffer *out);
+void input_queue_write(const struct feed *feed, struct bytes_buffer *out); /* Includes the cursor of member 0. */
+bool input_queue_load(struct feed *feed, struct bytes in); /* Returns false if the bytes are malformed. */
 
 /* ---- sessions.c ---- */
 bool channel_has_session_id(const struct channel *channel, struct text id);
@@ -647,7 +641,7 @@ uint64_t runner_inputs_dropped(const struct runner *runner); /* Summed over all 
 /* ---- drops.c ---- */
 
 void drops_watch(struct channel *channel); /* Starts watching the channel's broker, unless it is already watched. */
-void drops_check(struct channel *channel, bool has_backlog); /* Observes CONDITION_BROKER_DROPS in a health check. */
+void drops_check(struct channel *channel, bool has_lag); /* Observes CONDITION_BROKER_DROPS in a health check. */
 void drops_unwatch(const struct channel *channel); /* Call before breaker_leave. */
 uint64_t drops_total(const struct channel *channel);
 
@@ -714,8 +708,8 @@ void output_queue_settle(struct output_queue *queue, uint64_t number); /* Remove
 /* Applies an INPUT_DISCARD record. Returns false if the records do not exist. */
 bool runner_apply_discard(struct runner *runner, const struct input_record *record);
 void runner_log_discard(struct runner *runner, const struct input_record *record); /* Also applies the record. */
-/* Logs and counts a discard from the input backlog. `fix` must be static. */
-void backlog_discard(struct feed *feed, struct queue_range range, const char *cause, const char *fix);
+/* Logs and counts a discard from the input queue. `fix` must be static. */
+void input_queue_discard(struct feed *feed, struct queue_range range, const char *cause, const char *fix);
 void output_queue_write(const struct output_queue *queue, struct bytes_buffer *out);
 /* Adds a result of output_queue_write, after the channels were restored. Returns false if it is malformed. */
 bool output_queue_read(struct runner *runner, struct bytes in);
@@ -834,7 +828,7 @@ void runner_replay_event(struct runner *runner, const struct input_record *event
 /* ---- cursor.c ---- */
 
 bool cursor_can_advance(const struct runner *runner);
-void cursor_advance(struct runner *runner); /* Processes one slice of the input backlog. Primary only. */
+void cursor_advance(struct runner *runner); /* Processes one slice of the input queue. Primary only. */
 MUST_CHECK int cursor_replay(struct runner *runner, const struct input_record *record); /* Applies INPUT_NEXT. */
 bool cursor_take_retained(struct runner *runner, uint64_t time_ms); /* Applies INPUT_RETAINED, if it is valid. */
 

@@ -23,7 +23,7 @@ struct declaration {
     struct declaration *next;
 };
 
-struct loader {
+struct schema_loader {
     struct arena *arena;
     struct text_builder *why;
     struct map declarations;
@@ -33,7 +33,7 @@ struct loader {
 };
 
 /* ---- Reading descriptors ---- */
-static bool next_value(struct loader *l, struct bytes *in, uint32_t number, struct proto_value *out)
+static bool next_value(struct schema_loader *l, struct bytes *in, uint32_t number, struct proto_value *out)
 {
     struct proto_record record;
     while (in->length > 0 && !l->is_malformed) {
@@ -47,21 +47,21 @@ static bool next_value(struct loader *l, struct bytes *in, uint32_t number, stru
     return false;
 }
 
-static struct proto_value get(struct loader *l, struct bytes descriptor, uint32_t number)
+static struct proto_value get(struct schema_loader *l, struct bytes descriptor, uint32_t number)
 {
     struct proto_value value = {0};
     (void)next_value(l, &descriptor, number, &value);
     return value;
 }
 
-static struct text get_text(struct loader *l, struct bytes descriptor, uint32_t number)
+static struct text get_text(struct schema_loader *l, struct bytes descriptor, uint32_t number)
 {
     struct bytes value = proto_bytes(get(l, descriptor, number));
     return text_slice((const char *)value.data, value.length);
 }
 
 /* Indexes the types in the field `number` of a file or message, and their nested types. */
-static void declare(struct loader *l, struct declaration *scope, uint32_t number, bool is_enum)
+static void declare(struct schema_loader *l, struct declaration *scope, uint32_t number, bool is_enum)
 {
     const struct proto_type **link = &scope->type.first_nested;
     struct proto_value value;
@@ -88,7 +88,7 @@ static void declare(struct loader *l, struct declaration *scope, uint32_t number
 }
 
 /* ---- Loading types ---- */
-static struct proto_type *require_type(struct loader *l, struct text name, bool is_enum)
+static struct proto_type *require_type(struct schema_loader *l, struct text name, bool is_enum)
 {
     (void)text_consume(&name, '.');
     struct declaration *d = map_get(&l->declarations, name);
@@ -104,7 +104,7 @@ static struct proto_type *require_type(struct loader *l, struct text name, bool 
     return &d->type;
 }
 
-static enum proto_shape shape_of(struct loader *l, const struct declaration *d)
+static enum proto_shape shape_of(struct schema_loader *l, const struct declaration *d)
 {
     struct text name = d->type.name;
     if (d->is_enum) return text_is(name, "google.protobuf.NullValue") ? PROTO_ENUM_NULL : PROTO_ENUM_NAME;
@@ -124,7 +124,7 @@ static enum proto_wire_type wire_type_of(enum proto_kind kind)
     return kind == PROTO_STRING || kind == PROTO_BYTES || kind == PROTO_MESSAGE ? PROTO_DELIMITED : PROTO_VARINT;
 }
 
-static bool load_field(struct loader *l, const struct declaration *d, struct bytes descriptor,
+static bool load_field(struct schema_loader *l, const struct declaration *d, struct bytes descriptor,
                        struct proto_field *field)
 {
     struct proto_value oneof = {0};
@@ -154,7 +154,7 @@ static int compare_fields(const void *a, const void *b)
     return x->number != y->number ? (x->number < y->number ? -1 : 1) : (int)x->position - (int)y->position;
 }
 
-static bool load_type(struct loader *l, struct declaration *d)
+static bool load_type(struct schema_loader *l, struct declaration *d)
 {
     struct proto_type *type = &d->type;
     struct proto_value value;
@@ -177,7 +177,7 @@ static bool load_type(struct loader *l, struct declaration *d)
     return !l->is_malformed;
 }
 
-static void list_messages(struct loader *l)
+static void list_messages(struct schema_loader *l)
 {
     uint32_t count = 0;
     MAP_EACH (entry, &l->declarations) {
@@ -192,7 +192,7 @@ static void list_messages(struct loader *l)
 const struct proto_type *proto_schema_load(struct bytes descriptor_set, struct text name, struct arena *arena,
                                            struct text_builder *why)
 {
-    struct loader l = {.arena = arena, .why = why};
+    struct schema_loader l = {.arena = arena, .why = why};
     struct proto_value value;
     while (next_value(&l, &descriptor_set, SET_FILE, &value)) {
         struct declaration *file = arena_alloc(arena, sizeof *file);

@@ -151,30 +151,31 @@ static struct text as_json(struct scan_value value)
     return is_string ? text_slice(value.text.data - 1, value.text.length + 2) : value.text;
 }
 
-struct member {
+struct object_field {
     struct text name; /* As it is written, with its escapes. */
     struct scan_value value;
 };
 
 static bool is_name_before(const void *a, const void *b)
 {
-    return text_compare(((const struct member *)a)->name, ((const struct member *)b)->name) < 0;
+    return text_compare(((const struct object_field *)a)->name, ((const struct object_field *)b)->name) < 0;
 }
 
-/* Fills `members` with an array of struct member that is sorted by name. */
+/* Fills `members` with an array of struct object_field that is sorted by name. */
 static void sort_members(struct text object, struct bytes_buffer *members)
 {
     struct scan_value name, value;
     for (struct scan_cursor cursor = scan_cursor_of(object); scan_next_member(&cursor, &name, &value);)
-        bytes_buffer_append(members, &(struct member){name.text, value}, sizeof(struct member));
+        bytes_buffer_append(members, &(struct object_field){name.text, value}, sizeof(struct object_field));
     void *scratch = bytes_buffer_reserve(members, members->length + 1);
-    sort_stable(members->data, scratch, members->length / sizeof(struct member), sizeof(struct member), is_name_before);
+    sort_stable(members->data, scratch, members->length / sizeof(struct object_field), sizeof(struct object_field),
+                is_name_before);
 }
 
 /* Returns the last field that has this name. */
 static struct scan_value find_member(const struct bytes_buffer *members, struct text name)
 {
-    const struct member *items = (const void *)members->data;
+    const struct object_field *items = (const void *)members->data;
     size_t low = 0, high = members->length / sizeof *items;
     while (low < high) {
         size_t middle = (low + high) / 2;

@@ -1,8 +1,8 @@
 /* Per-operator statistics, which show users where events are filtered or buffered. Operators that always forward their
  * input are omitted because their counts would equal those of their neighbors, unless they can count mistyped values.
  *
- * The feed index skips the first condition of a stream for most events. The input count of that condition is therefore
- * derived from the counts of the stream's sources. */
+ * The consumer index skips the first condition of a stream for most events. The input count of that condition is
+ * therefore derived from the counts of the stream's sources. */
 #include "common/base/mem.h"
 #include "common/engine/time/ordering.h"
 

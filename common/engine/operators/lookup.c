@@ -850,9 +850,10 @@ bool pipeline_mark_partial(struct pipeline *p, uint32_t table)
 /* ---- Creating tables ---- */
 
 /* Marks the sources upstream of a stream input. `is_visited` is indexed by stream. */
-static void find_sources(const struct pipeline *p, struct table *table, struct program_feed feed, bool *is_visited)
+static void find_sources(const struct pipeline *p, struct table *table, struct program_consumer consumer,
+                         bool *is_visited)
 {
-    const struct program_input *input = &p->program->streams[feed.stream].inputs[feed.input];
+    const struct program_input *input = &p->program->streams[consumer.stream].inputs[consumer.input];
     for (uint32_t i = 0; i < p->routes.sources_count; i++)
         table->has_source[i] |= input->kind == PROGRAM_INPUT_TYPE ? p->routes.sources[i].type == input->type
                                                                   : p->routes.sources[i].from == &input->from;
@@ -860,7 +861,7 @@ static void find_sources(const struct pipeline *p, struct table *table, struct p
     const struct program_stream *upstream = &p->program->streams[input->stream];
     is_visited[input->stream] = true;
     for (uint32_t i = 0; !program_is_table_input(upstream, i); i++)
-        find_sources(p, table, (struct program_feed){input->stream, i}, is_visited);
+        find_sources(p, table, (struct program_consumer){input->stream, i}, is_visited);
 }
 
 static void index_file(struct pipeline *p, struct table *table)
@@ -895,7 +896,8 @@ static struct table *table_of(struct pipeline *p, struct stage *stage)
     if (lookup->kind == PROGRAM_TABLE_FILE)
         index_file(p, table);
     else
-        find_sources(p, table, (struct program_feed){stage->stream, lookup->input}, (bool[LIMIT_VPL_STREAMS_MAX]){0});
+        find_sources(p, table, (struct program_consumer){stage->stream, lookup->input},
+                     (bool[LIMIT_VPL_STREAMS_MAX]){0});
     return table;
 }
 

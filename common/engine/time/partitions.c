@@ -15,7 +15,7 @@ static int64_t timeout_of(const struct watermark *w)
 
 static bool is_idle(const struct watermark *w, const struct watermark_partition *partition)
 {
-    return !partition->is_timed || (!partition->reported.has_backlog && partition->silent_ms >= timeout_of(w));
+    return !partition->is_timed || (!partition->reported.has_lag && partition->silent_ms >= timeout_of(w));
 }
 
 static void find_slowest(const struct watermark *w, struct watermark_log *log)
@@ -88,7 +88,7 @@ static struct watermark_partition after_report(const struct pipeline *p, const s
     if (known == NULL || !next.is_timed) return next;
     next.newest_ms = known->newest_ms;
     next.silent_ms = known->silent_ms;
-    if (report.observed_ms > 0 && !next.reported.has_backlog && next.silent_ms < timeout_of(&p->watermark))
+    if (report.observed_ms > 0 && !next.reported.has_lag && next.silent_ms < timeout_of(&p->watermark))
         next.silent_ms += next.silent_ms == PARTITION_JUST_ACTIVE ? 1 : (int64_t)report.observed_ms;
     return next;
 }

@@ -1,6 +1,6 @@
 /* Tracks the event time of each partition of a Kafka connection, so that the watermark waits for the slowest one.
  *
- * A partition is idle if it has no backlog, and has had no event for the sources' `idle` or else for a minute. Only the
+ * A partition is idle if it has no lag, and has had no event for the sources' `idle` or else for a minute. Only the
  * source's reports measure that time, so outages and pauses do not count, and a standby reaches the same result. The
  * public functions are declared in pipeline.h. */
 #pragma once

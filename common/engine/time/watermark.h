@@ -35,7 +35,7 @@ struct watermark_log { /* The partitions of a connection. A zeroed struct has no
 struct watermark_partition { /* Written to snapshots as it is, so it has no padding. */
     struct partition_status reported;
     int64_t newest_ms; /* The newest accepted event time, or WATERMARK_NONE. */
-    int64_t silent_ms; /* The observed time without events or a backlog, or PARTITION_JUST_ACTIVE. */
+    int64_t silent_ms; /* The observed time without events or lag, or PARTITION_JUST_ACTIVE. */
     uint64_t is_timed; /* If 0, no source reads the topic with event time, and the watermark ignores it. */
 };
 struct watermark_future { /* The times of the waiting events from the future. Written to snapshots as it is. */

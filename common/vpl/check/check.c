@@ -102,7 +102,7 @@ enum vpl_kind kind_join(enum vpl_kind a, enum vpl_kind b)
 /* ==== Declarations ==== */
 
 /* ---- Symbol tables ---- */
-bool check_text_in(const struct text_list *list, struct text text)
+bool check_text_in(const struct name_list *list, struct text text)
 {
     for (uint32_t i = 0; i < list->count; i++)
         if (text_equal(list->items[i], text)) return true;
@@ -224,21 +224,21 @@ static void check_declare(struct checker *c)
 /* ---- Event types and their fields ---- */
 #define TYPE_DEPTH_MAX 64u
 
-struct shape *shape_new(struct checker *c, struct text event)
+struct event_shape *shape_new(struct checker *c, struct text event)
 {
-    struct shape *shape = arena_zalloc(&c->front->arena, sizeof *shape);
+    struct event_shape *shape = arena_zalloc(&c->front->arena, sizeof *shape);
     shape->event = event;
     shape->next = c->shapes;
     c->shapes = shape;
     return shape;
 }
 
-void shape_put(struct shape *shape, struct text field, enum vpl_kind kind)
+void shape_put(struct event_shape *shape, struct text field, enum vpl_kind kind)
 {
     map_put(&shape->fields, field, (void *)(uintptr_t)(kind + 1u));
 }
 
-bool shape_get(const struct shape *shape, struct text field, enum vpl_kind *kind)
+bool shape_get(const struct event_shape *shape, struct text field, enum vpl_kind *kind)
 {
     uintptr_t found = (uintptr_t)map_get(&shape->fields, field);
     if (found == 0) return false;
@@ -274,13 +274,13 @@ enum vpl_kind check_kind_of_type(struct checker *c, const struct type_expr *type
 }
 
 /* Collects inherited fields iteratively. Returns NULL if a parent is undeclared or the inheritance has a cycle. */
-struct shape *shape_of_event(struct checker *c, struct text name)
+struct event_shape *shape_of_event(struct checker *c, struct text name)
 {
     struct event_decl *event = map_get(&c->events, name);
     if (event == NULL || event->has_syntax_error) return NULL;
-    struct shape *known = map_get(&c->event_shapes, name);
+    struct event_shape *known = map_get(&c->event_shapes, name);
     if (known != NULL) return known;
-    struct shape *shape = shape_new(c, name);
+    struct event_shape *shape = shape_new(c, name);
     uint32_t depth = 0;
     for (const struct event_decl *at = event; at != NULL && depth <= TYPE_DEPTH_MAX; depth++) {
         for (uint32_t i = 0; i < at->fields.count; i++) {
@@ -327,7 +327,7 @@ static void free_maps(struct checker *c)
         &c->streams,           &c->patterns,       &c->stream_indexes, &c->event_shapes, &c->type_ids,
         &c->types_with_source, &c->reported_types, &c->tables,         &c->lookups,      &c->field_names};
     for (uint32_t i = 0; i < ARRAY_COUNT(maps); i++) map_free(maps[i]);
-    for (struct shape *shape = c->shapes; shape != NULL; shape = shape->next) map_free(&shape->fields);
+    for (struct event_shape *shape = c->shapes; shape != NULL; shape = shape->next) map_free(&shape->fields);
 }
 
 void check_run(struct front *front, struct ast *ast)

@@ -38,13 +38,13 @@ bool kind_can_order(enum vpl_kind a, enum vpl_kind b);
 enum vpl_kind kind_join(enum vpl_kind a, enum vpl_kind b);
 
 /* The complete set of an event's fields, with their types. Use shape_put() and shape_get() for access. */
-struct shape {
+struct event_shape {
     struct text event; /* Name of the event type or the producing stream, for diagnostics. */
     struct map fields;
-    struct shape *next; /* Links all shapes of a checker so that they can be freed. */
+    struct event_shape *next; /* Links all shapes of a checker so that they can be freed. */
 };
 
-struct text_list {
+struct name_list {
     struct text *items;
     uint32_t count;
 };
@@ -60,19 +60,19 @@ struct global_info {
 /* A part is an event attached to the current event: a join side, a matched sequence step or a .lookup row. Expressions
  * read its fields as `name.field`. */
 struct part_list;
-struct part {
+struct event_part {
     struct text name;
     struct text source; /* Name of the stream or event type. For a join side, this name also refers to the part. */
     /* Bit set of root types, or NULL. A root type name refers to the part if no other part has that type. */
     const uint64_t *roots;
-    const struct shape *shape; /* The fields of the part, or NULL if unknown. */
+    const struct event_shape *shape; /* The fields of the part, or NULL if unknown. */
     bool is_loop; /* True for a repeated step, whose value is an array of events. */
     bool is_looked_up; /* True for a .lookup row, which is not stored in a field of the current event. */
     /* The .lookup rows attached to this part upstream, or NULL. They are not accessible through the part. */
     const struct part_list *lookup_rows;
 };
 struct part_list {
-    struct part *items;
+    struct event_part *items;
     uint32_t count;
 };
 
@@ -107,7 +107,7 @@ struct chain_flow { /* What a stream does not inherit from its inputs. See check
 };
 
 struct stream_info { /* Describes the output of a checked stream. Indexed like ast.streams. */
-    const struct shape *shape; /* The fields of the output events, or NULL if unknown. */
+    const struct event_shape *shape; /* The fields of the output events, or NULL if unknown. */
     /* Bit set of the root types, which are the input event types that pass through unchanged. NULL if the stream builds
      * new events. */
     uint64_t *roots;
@@ -131,15 +131,15 @@ enum scope_kind { SCOPE_STREAM, SCOPE_FUNCTION, SCOPE_GLOBAL };
 struct result_key { /* The partition key in the results of an .aggregate. */
     const struct expr *expr;
     struct text field; /* The field of the result that holds the key. */
-    const struct shape *input; /* The fields that `expr` could read, or NULL if unknown. */
+    const struct event_shape *input; /* The fields that `expr` could read, or NULL if unknown. */
     const struct result_key *upstream; /* The key in that input, or NULL. */
 };
 
 /* The context of an expression, which determines the names that it can use. */
 struct scope {
     enum scope_kind kind;
-    const struct shape *shape; /* The fields of the current event, or NULL if unknown. */
-    struct text_list qualifiers; /* Source names and aliases that can qualify a field, as in `X.field`. */
+    const struct event_shape *shape; /* The fields of the current event, or NULL if unknown. */
+    struct name_list qualifiers; /* Source names and aliases that can qualify a field, as in `X.field`. */
     uint64_t *roots; /* Bit set of root type ids, or NULL. */
     struct part_list parts;
     LIST_OF(struct local) locals; /* Visible local variables, innermost last. */
@@ -195,7 +195,7 @@ struct checker {
     struct map type_ids; /* Maps each event type used as a source to its id + 1. */
     struct map types_with_source; /* The set of event types that have a .from. */
     struct map reported_types; /* The event types already checked for W030 and W031. */
-    struct shape *shapes;
+    struct event_shape *shapes;
     struct stream_info *infos;
     uint32_t expanded_nodes; /* Expression nodes that references to earlier items have added to the program. */
     uint32_t merge_work; /* Number of fields copied into merged shapes, limited by MERGE_WORK_MAX. */
@@ -214,17 +214,17 @@ struct checker {
 /* ---- Declarations and shapes (check.c) ---- */
 /* Returns PROGRAM_NONE if there is no such stream. */
 uint32_t check_stream_index(const struct checker *c, struct text name);
-bool check_text_in(const struct text_list *list, struct text text);
+bool check_text_in(const struct name_list *list, struct text text);
 bool check_is_qualifier(const struct checker *c, const struct scope *scope, struct text name);
 /* Adds `name` to `seen`. Reports E009 if it is a duplicate. */
 void check_unique_name(struct checker *c, struct map *seen, struct name *name);
 void check_suggest_keys(struct suggest *suggest, const struct map *map);
 
-struct shape *shape_new(struct checker *c, struct text event);
-void shape_put(struct shape *shape, struct text field, enum vpl_kind kind);
-bool shape_get(const struct shape *shape, struct text field, enum vpl_kind *kind);
+struct event_shape *shape_new(struct checker *c, struct text event);
+void shape_put(struct event_shape *shape, struct text field, enum vpl_kind kind);
+bool shape_get(const struct event_shape *shape, struct text field, enum vpl_kind *kind);
 /* Returns NULL if the event type is undeclared or some of its fields are unknown. */
-struct shape *shape_of_event(struct checker *c, struct text event);
+struct event_shape *shape_of_event(struct checker *c, struct text event);
 enum vpl_kind check_kind_of_type(struct checker *c, const struct type_expr *type);
 
 /* ---- Expressions and functions (check_expr.c) ---- */
@@ -247,8 +247,8 @@ void check_functions(struct checker *c);
 /* ---- Item lists (check_items.c) ---- */
 /* Checks the items of .select, .emit, .aggregate or an `emit` statement. `of` and `signature` describe that construct
  * in diagnostics. Returns the shape of the new event, which is named `event`. */
-struct shape *check_item_list(struct checker *c, struct scope *scope, const struct arg_list *items, struct text event,
-                              const char *of, const char *signature);
+struct event_shape *check_item_list(struct checker *c, struct scope *scope, const struct arg_list *items,
+                                    struct text event, const char *of, const char *signature);
 /* Returns true and sets *kind if `name` was resolved to an earlier item of the enclosing list. */
 bool check_item_reference(struct checker *c, const struct scope *scope, struct expr *name, enum vpl_kind *kind);
 
@@ -258,7 +258,7 @@ void check_builtin_arguments(struct checker *c, const struct expr *call, enum vp
 
 /* ---- The arguments of .from and .to for a database (check_database.c) ---- */
 void check_database_from(struct checker *c, struct stream_decl *stream);
-void check_database_to(struct checker *c, const struct shape *shape, struct op *op); /* `shape` may be NULL. */
+void check_database_to(struct checker *c, const struct event_shape *shape, struct op *op); /* `shape` may be NULL. */
 
 /* ---- Time zones (check_zone.c) ---- */
 void check_time_call(struct checker *c, const struct expr *call); /* Ignores calls of other built-in functions. */
@@ -296,21 +296,21 @@ struct stream_state { /* The checker's state while it walks the operators of one
     struct expr *group; /* The key of a .partition_by between the window and its .aggregate, or NULL. */
     struct attribute_flow attributes;
     struct chain_flow chain;
-    const struct shape *input_shape; /* The value of scope.shape before the current operator. */
+    const struct event_shape *input_shape; /* The value of scope.shape before the current operator. */
     bool has_prev_filter; /* True after a .where that calls prev(). */
 };
 void check_streams(struct checker *c);
 void check_add_roots(struct checker *c, uint64_t **roots, const struct step *step);
 /* Returns the union of the fields of all branches, or NULL if unknown. */
-const struct shape *check_branches_shape(struct checker *c, struct stream_decl *stream);
+const struct event_shape *check_branches_shape(struct checker *c, struct stream_decl *stream);
 void check_bad_args(struct checker *c, const struct op *op, struct position at);
 /* Reads a positive constant count or duration (in ms). Returns false after reporting E062. */
 bool check_positive(struct checker *c, const struct expr *expr, const char *what, int64_t *out, bool *is_duration);
 /* Checks that the fields of an `emit` statement have unique names (E009, E022). Returns the shape of the emitted
  * event. */
-struct shape *check_emit_items(struct checker *c, struct scope *scope, const struct stmt *emit);
+struct event_shape *check_emit_items(struct checker *c, struct scope *scope, const struct stmt *emit);
 /* Returns NULL if the fields of the step's events are unknown. */
-const struct shape *check_shape_of_step(struct checker *c, const struct step *step);
+const struct event_shape *check_shape_of_step(struct checker *c, const struct step *step);
 /* Makes the step's source name and alias refer to the current event in `scope`. */
 void check_add_step(struct checker *c, struct scope *scope, const struct step *step);
 /* These two read a constant parameter. They return false after reporting an error. */
@@ -371,7 +371,7 @@ void check_loop_condition(struct checker *c, const struct scope *scope, const st
 /* Returns true if `call`, whose operands are already checked, was handled as an aggregate over a repeated step. */
 bool check_loop_aggregate(struct checker *c, const struct scope *scope, struct expr *call);
 /* Replaces the suffix of `loop[n]` by a pseudo-field if n is constant. */
-void check_loop_element(struct checker *c, const struct part *loop, struct suffix *suffix);
+void check_loop_element(struct checker *c, const struct event_part *loop, struct suffix *suffix);
 /* Warns if a condition of a repeated step uses an aggregate that is null for the step's first event. */
 void check_loop_can_start(struct checker *c, const struct step *step, const struct expr *condition);
 
@@ -427,11 +427,12 @@ void check_collect_steps(struct checker *c, struct stream_decl *stream);
 /* Reports W015 if a .where after a sequence refers to several steps. */
 void check_match_where(struct checker *c, const struct scope *scope, struct expr *condition);
 void check_begin_match(struct checker *c, struct stream_state *state);
-struct part *check_find_part(const struct scope *scope, struct text name); /* Returns NULL if no part has this name. */
+struct event_part *check_find_part(const struct scope *scope,
+                                   struct text name); /* Returns NULL if no part has this name. */
 /* Like check_find_part(), but also accepts the source name or root type of a part. */
-const struct part *check_resolve_part(const struct checker *c, const struct scope *scope, struct text name);
+const struct event_part *check_resolve_part(const struct checker *c, const struct scope *scope, struct text name);
 /* Adds a part to the scope, replacing any part with the same name. */
-void check_add_part(struct checker *c, struct scope *scope, const struct part *part);
+void check_add_part(struct checker *c, struct scope *scope, const struct event_part *part);
 void check_join(struct checker *c, struct stream_state *state);
 
 /* ---- Lookup tables (check_table.c and check_table_file.c) ---- */

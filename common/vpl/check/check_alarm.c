@@ -304,11 +304,11 @@ static void describe_outputs(struct checker *c, struct stream_state *state)
                                                               [PROGRAM_ALARM_ACTIVE] = KIND_BOOL,
                                                               [PROGRAM_ALARM_SINCE] = KIND_TIMESTAMP,
                                                               [PROGRAM_ALARM_LABELS] = KIND_MAP};
-    const struct shape *before = state->scope.shape;
+    const struct event_shape *before = state->scope.shape;
     state->is_built = true;
     state->scope.roots = NULL;
     if (before == NULL) return;
-    struct shape *shape = shape_new(c, state->stream->name.text);
+    struct event_shape *shape = shape_new(c, state->stream->name.text);
     MAP_EACH (entry, &before->fields)
         shape_put(shape, text_slice(entry->key, entry->key_length), (enum vpl_kind)((uintptr_t)entry->value - 1));
     for (uint32_t i = 0; i < PROGRAM_ALARM_FIELDS; i++) shape_put(shape, program_alarm_fields[i], kinds[i]);

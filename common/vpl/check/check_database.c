@@ -92,7 +92,7 @@ static void append_keys(struct checker *c, const struct expr *upsert, struct tex
                "invalid value for parameter `upsert`");
 }
 
-void check_database_to(struct checker *c, const struct shape *shape, struct op *op)
+void check_database_to(struct checker *c, const struct event_shape *shape, struct op *op)
 {
     static const struct clause clause = {
         "to", {"table", "upsert"}, "usage: .to(db, table: \"hourly\", upsert: [\"machine\", \"hour\"])"};

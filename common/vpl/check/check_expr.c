@@ -403,7 +403,7 @@ static const struct local *find_local(const struct scope *scope, struct text nam
 static const char *qualified_hint(struct checker *c, const struct scope *scope, struct text name)
 {
     for (uint32_t i = 0; i < scope->parts.count; i++) {
-        const struct part *part = &scope->parts.items[i];
+        const struct event_part *part = &scope->parts.items[i];
         enum vpl_kind kind;
         if (part->is_looked_up && part->shape != NULL && shape_get(part->shape, name, &kind))
             return front_format(c->front, "write `%.*s.%.*s` to read it from the lookup table", TEXT_ARGS(part->name),
@@ -443,7 +443,7 @@ static void report_field_in_global(struct checker *c, struct position at, struct
 }
 
 /* Replaces the name with the part's canonical name, which is the only one that exists at run time. */
-static void resolve_part(const struct scope *scope, struct expr *name, const struct part *part)
+static void resolve_part(const struct scope *scope, struct expr *name, const struct event_part *part)
 {
     name->name = part->name;
     name->resolved = part->is_looked_up ? RESOLVED_LOOKED_UP : scope->is_step ? RESOLVED_PART : RESOLVED_FIELD;
@@ -465,7 +465,7 @@ static enum vpl_kind check_event_name(struct checker *c, struct scope *scope, st
         expr->resolved = RESOLVED_EVENT_TYPE;
         return KIND_STRING;
     }
-    const struct part *part = scope->is_step ? NULL : check_resolve_part(c, scope, expr->name);
+    const struct event_part *part = scope->is_step ? NULL : check_resolve_part(c, scope, expr->name);
     if (part != NULL) {
         resolve_part(scope, expr, part);
         return KIND_UNKNOWN;
@@ -764,14 +764,14 @@ static enum vpl_kind kind_after_suffix(struct checker *c, struct scope *scope, c
 }
 
 /* Returns the part that `first` names, such as the `a` in `a.x`, or NULL. */
-static const struct part *part_of(struct checker *c, const struct scope *scope, const struct expr *first)
+static const struct event_part *part_of(struct checker *c, const struct scope *scope, const struct expr *first)
 {
     if (first->kind != EXPR_NAME || scope->parts.count == 0 || map_get(&c->globals, first->name) != NULL) return NULL;
     return check_resolve_part(c, scope, first->name);
 }
 
-static enum vpl_kind check_part(struct checker *c, struct scope *scope, struct expr *expr, const struct part *part,
-                                uint32_t *at)
+static enum vpl_kind check_part(struct checker *c, struct scope *scope, struct expr *expr,
+                                const struct event_part *part, uint32_t *at)
 {
     struct expr *first = expr->operands.items[0];
     struct suffix *member = &expr->suffixes.items[0];
@@ -789,7 +789,7 @@ static enum vpl_kind check_part(struct checker *c, struct scope *scope, struct e
 static enum vpl_kind check_access(struct checker *c, struct scope *scope, struct expr *expr)
 {
     struct expr *first = expr->operands.items[0];
-    const struct part *part = part_of(c, scope, first);
+    const struct event_part *part = part_of(c, scope, first);
     uint32_t at = 0;
     enum vpl_kind kind;
     if (part != NULL) {
@@ -819,7 +819,7 @@ static enum vpl_kind check_access(struct checker *c, struct scope *scope, struct
 static enum vpl_kind check_operand(struct checker *c, struct scope *scope, struct expr *expr)
 {
     enum vpl_kind kind;
-    const struct part *part = part_of(c, scope, expr);
+    const struct event_part *part = part_of(c, scope, expr);
     expr->is_loop = !scope->is_step && part != NULL && part->is_loop;
     if (!scope->is_step || part == NULL || (scope->shape != NULL && shape_get(scope->shape, expr->name, &kind)))
         return check_expr(c, scope, expr);

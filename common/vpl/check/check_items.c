@@ -7,7 +7,7 @@
 
 struct item_scope {
     const struct arg *current;
-    const struct shape *built; /* The types of the items before `current`. */
+    const struct event_shape *built; /* The types of the items before `current`. */
     struct map items; /* name -> arg */
     struct map inputs; /* The names that the list reads before it has defined them. These are input fields. */
     bool is_aggregate;
@@ -125,10 +125,10 @@ bool check_item_reference(struct checker *c, const struct scope *scope, struct e
 
 /* ---- Lists ---- */
 
-struct shape *check_item_list(struct checker *c, struct scope *scope, const struct arg_list *list, struct text event,
-                              const char *of, const char *signature)
+struct event_shape *check_item_list(struct checker *c, struct scope *scope, const struct arg_list *list,
+                                    struct text event, const char *of, const char *signature)
 {
-    struct shape *shape = shape_new(c, event);
+    struct event_shape *shape = shape_new(c, event);
     struct item_scope items = {.built = shape, .is_aggregate = scope->is_aggregate};
     OWNED(map) seen = {0};
     for (uint32_t i = 0; i < list->count; i++)

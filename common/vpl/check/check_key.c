@@ -33,7 +33,7 @@ static bool redirect(struct checker *c, struct expr *expr, const struct expr *ke
 
 /* Redirects `expr` if the event lacks its top-level field `root` but still has the key. In a chain of rollups, each key
  * has already been redirected to the key before it. */
-static bool redirect_dropped(struct checker *c, struct expr *expr, struct text root, const struct shape *shape,
+static bool redirect_dropped(struct checker *c, struct expr *expr, struct text root, const struct event_shape *shape,
                              const struct result_key *key)
 {
     enum vpl_kind kind;

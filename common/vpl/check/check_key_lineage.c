@@ -475,7 +475,7 @@ static bool is_shadowed(struct tracer *t, const struct step *const *parts, uint3
 {
     enum vpl_kind kind;
     for (uint32_t i = 0; i < at; i++) {
-        const struct shape *shape = check_shape_of_step(t->c, parts[i]);
+        const struct event_shape *shape = check_shape_of_step(t->c, parts[i]);
         if ((shape == NULL || shape_get(shape, path->name, &kind)) && !contains(t, flow_of(t, parts[i]).fields, path))
             return true;
     }
@@ -511,7 +511,7 @@ static void follow_sequence(struct tracer *t, struct stream_decl *stream, struct
     flow->restores_message = stream->match_key != NULL && add_components(t, &stream->key, stream->match_key, flow->key);
     flow->has_message = flow->restores_message;
     for (uint32_t i = 0; i < stream->matches.count; i++) {
-        const struct match *match = stream->matches.items[i];
+        const struct match_pattern *match = stream->matches.items[i];
         const struct step **parts = arena_alloc(&t->c->front->arena, match->steps.count * sizeof(struct step *));
         for (uint32_t k = 0; k < match->steps.count; k++) parts[k] = &match->steps.items[k].step;
         struct paths fields = fields_of_parts(t, stream, parts, match->steps.count);

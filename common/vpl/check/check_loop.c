@@ -52,7 +52,7 @@ static struct suffix add_loop_read(struct checker *c, struct loop_read read, str
 
 /* ---- Elements ---- */
 
-void check_loop_element(struct checker *c, const struct part *loop, struct suffix *suffix)
+void check_loop_element(struct checker *c, const struct event_part *loop, struct suffix *suffix)
 {
     struct constant index;
     if (suffix->kind != SUFFIX_INDEX || !check_constant(c, suffix->from, &index) || index.kind != CONSTANT_INT) return;
@@ -72,7 +72,7 @@ static bool find_loop(void *self, struct expr *expr)
     struct loop_search *search = self;
     bool is_step =
         expr->kind == EXPR_NAME && expr->resolved == (search->scope->is_step ? RESOLVED_PART : RESOLVED_FIELD);
-    const struct part *part = is_step ? check_find_part(search->scope, expr->name) : NULL;
+    const struct event_part *part = is_step ? check_find_part(search->scope, expr->name) : NULL;
     if (search->name == NULL && part != NULL && part->is_loop) search->name = expr;
     return search->name == NULL;
 }
@@ -83,7 +83,7 @@ static bool find_former_loop(void *self, struct expr *expr)
     struct loop_search *search = self;
     if (expr->kind != EXPR_ACCESS || expr->suffixes.items[0].kind != SUFFIX_MEMBER) return true;
     struct expr *name = expr->operands.items[0];
-    const struct match *match = search->scope->sequence->matches.items[0];
+    const struct match_pattern *match = search->scope->sequence->matches.items[0];
     for (uint32_t i = 0; name->kind == EXPR_NAME && name->resolved == RESOLVED_FIELD && i < match->steps.count; i++) {
         const struct step *step = &match->steps.items[i].step;
         if (program_loop_repeats(step->loop) && text_equal(step->alias.text, name->name)) search->name = name;

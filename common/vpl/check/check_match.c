@@ -11,7 +11,7 @@
 
 /* ---- Conditions ---- */
 
-struct part *check_find_part(const struct scope *scope, struct text name)
+struct event_part *check_find_part(const struct scope *scope, struct text name)
 {
     for (uint32_t i = 0; i < scope->parts.count; i++)
         if (text_equal(scope->parts.items[i].name, name)) return &scope->parts.items[i];
@@ -25,10 +25,10 @@ static bool is_counted(const struct step *step)
 
 static void add_part(struct checker *c, struct scope *scope, const struct step *step)
 {
-    struct part part = {.name = step->alias.text,
-                        .shape = check_shape_of_step(c, step),
-                        .is_loop = program_loop_repeats(step->loop),
-                        .lookup_rows = check_lookup_rows(c, step)};
+    struct event_part part = {.name = step->alias.text,
+                              .shape = check_shape_of_step(c, step),
+                              .is_loop = program_loop_repeats(step->loop),
+                              .lookup_rows = check_lookup_rows(c, step)};
     if (part.name.length > 0) PUSH(c->front, &scope->parts, part);
 }
 
@@ -44,7 +44,7 @@ static void check_step_condition(struct checker *c, struct scope *scope, const s
     if (program_loop_repeats(step->loop) && step->alias.text.length > 0) check_loop_condition(c, scope, step);
 }
 
-static void check_conditions(struct checker *c, struct match *match)
+static void check_conditions(struct checker *c, struct match_pattern *match)
 {
     struct scope scope = {.kind = SCOPE_STREAM, .is_step = true};
     for (uint32_t i = 0; i < match->steps.count; i++) {
@@ -83,7 +83,7 @@ static bool covers_step(struct checker *c, const struct step *negation, const st
 
 /* Warns if a negation accepts every event that the following step accepts. Negations are tested first, so that
  * step can never match. A trailing negation has no following step and is not affected. */
-static void check_negations(struct checker *c, const struct match *match)
+static void check_negations(struct checker *c, const struct match_pattern *match)
 {
     for (uint32_t i = 0; i < match->negations.count; i++) {
         const struct match_negation *negation = &match->negations.items[i];
@@ -101,7 +101,7 @@ static void check_negations(struct checker *c, const struct match *match)
 }
 
 /* A sequence is complete before its final `B?`, so that step never receives an event. */
-static void check_optional_end(struct checker *c, const struct match *match)
+static void check_optional_end(struct checker *c, const struct match_pattern *match)
 {
     const struct step *last = &match->steps.items[match->steps.count - 1].step;
     if (last->loop == PROGRAM_LOOP_MAYBE && match->absence == NULL && match->groups.count == 1)
@@ -111,7 +111,7 @@ static void check_optional_end(struct checker *c, const struct match *match)
 
 /* A trailing negation requires a time limit. Other sequences without a limit get a warning, because their runs never
  * expire. */
-static void check_limits(struct checker *c, const struct match *match, struct position at)
+static void check_limits(struct checker *c, const struct match_pattern *match, struct position at)
 {
     bool has_limit = false;
     for (uint32_t i = 0; i < match->steps.count; i++)
@@ -125,7 +125,7 @@ static void check_limits(struct checker *c, const struct match *match, struct po
 
 /* ---- Normalizing sequences ---- */
 
-static void add_step(struct checker *c, struct match *match, const struct step *step)
+static void add_step(struct checker *c, struct match_pattern *match, const struct step *step)
 {
     struct match_step next = {.step = *step};
     next.step.stream = check_stream_index(c, step->source.text);
@@ -139,7 +139,7 @@ static void add_step(struct checker *c, struct match *match, const struct step *
 }
 
 /* Adds a negation that applies while the preceding step is the last one matched. */
-static void add_negation(struct checker *c, struct match *match, const struct step *step)
+static void add_negation(struct checker *c, struct match_pattern *match, const struct step *step)
 {
     struct match_negation negation = {.step = *step, .active = UINT32_C(1) << (match->steps.count - 1)};
     negation.step.stream = check_stream_index(c, step->source.text);
@@ -150,7 +150,7 @@ static void add_negation(struct checker *c, struct match *match, const struct st
 }
 
 /* Names each step without an alias after its source, unless another step has that name. */
-static void name_steps(struct match *match)
+static void name_steps(struct match_pattern *match)
 {
     for (uint32_t i = 0; i < match->steps.count; i++) {
         struct step *step = &match->steps.items[i].step;
@@ -166,7 +166,7 @@ static void name_steps(struct match *match)
 
 /* Makes the first step mandatory. An uncounted repeated step that is the only step and has no trailing negation matches
  * one event at a time. */
-static void finish_first(struct checker *c, struct match *match)
+static void finish_first(struct checker *c, struct match_pattern *match)
 {
     struct step *first = &match->steps.items[0].step;
     if (program_loop_is_optional(first->loop)) {
@@ -178,7 +178,7 @@ static void finish_first(struct checker *c, struct match *match)
 }
 
 /* Activates a trailing negation as soon as all required steps have matched, even if optional steps remain. */
-static void finish_absence(struct match *match)
+static void finish_absence(struct match_pattern *match)
 {
     uint32_t last = match->steps.count - 1, complete = UINT32_C(1) << last;
     for (uint32_t i = last; i > 0 && program_loop_is_optional(match->steps.items[i].step.loop); i--)
@@ -187,7 +187,7 @@ static void finish_absence(struct match *match)
         if (match->negations.items[i].active == UINT32_C(1) << last) match->negations.items[i].active = complete;
 }
 
-static void finish_match(struct checker *c, struct match *match)
+static void finish_match(struct checker *c, struct match_pattern *match)
 {
     name_steps(match);
     finish_first(c, match);
@@ -195,9 +195,9 @@ static void finish_match(struct checker *c, struct match *match)
     PUSH(c->front, &match->groups, 0);
 }
 
-static struct match *new_match(struct checker *c)
+static struct match_pattern *new_match(struct checker *c)
 {
-    return arena_zalloc(&c->front->arena, sizeof(struct match));
+    return arena_zalloc(&c->front->arena, sizeof(struct match_pattern));
 }
 
 /* ---- Chains ---- */
@@ -215,7 +215,8 @@ static bool has_steps_after(const struct stream_decl *stream, uint32_t index)
 
 /* Adds a negation from an operator chain. After the last step, `-> not` waits for the absence of an event, whereas
  * `.not` applies to the whole sequence. In a one-step sequence, `.not` also waits for an absence. */
-static void add_chain_negation(struct checker *c, struct match *match, const struct stream_decl *stream, uint32_t index)
+static void add_chain_negation(struct checker *c, struct match_pattern *match, const struct stream_decl *stream,
+                               uint32_t index)
 {
     const struct op *op = &stream->ops.items[index];
     add_negation(c, match, &op->step);
@@ -269,7 +270,7 @@ static void find_modifiers(struct checker *c, struct stream_decl *stream)
     }
 }
 
-static void limit_steps(struct match *match, int64_t within)
+static void limit_steps(struct match_pattern *match, int64_t within)
 {
     for (uint32_t i = 0; within > 0 && i < match->steps.count; i++) {
         struct match_step *step = &match->steps.items[i];
@@ -279,7 +280,7 @@ static void limit_steps(struct match *match, int64_t within)
 
 static void build_chain(struct checker *c, struct stream_decl *stream)
 {
-    struct match *match = new_match(c);
+    struct match_pattern *match = new_match(c);
     if (stream->source == SOURCE_STEP) add_step(c, match, &stream->step);
     stream->step.where = NULL; /* The condition now belongs to the first step. */
     for (uint32_t i = 0; i < stream->branches.count; i++) add_step(c, match, &stream->branches.items[i]);
@@ -308,9 +309,9 @@ static void build_chain(struct checker *c, struct stream_decl *stream)
 
 /* ---- Named patterns ---- */
 
-static struct match *seq_of(struct checker *c, const struct pattern *pattern)
+static struct match_pattern *seq_of(struct checker *c, const struct pattern *pattern)
 {
-    struct match *match = new_match(c);
+    struct match_pattern *match = new_match(c);
     for (uint32_t i = 0; i < pattern->steps.count; i++) {
         const struct step *step = &pattern->steps.items[i];
         if (!step->is_negated) {
@@ -328,9 +329,10 @@ static struct match *seq_of(struct checker *c, const struct pattern *pattern)
 }
 
 /* Combines the two operands of AND. Their steps stay in separate groups, so they can match in any order. */
-static struct match *combine_and(struct checker *c, const struct match *a, const struct match *b)
+static struct match_pattern *combine_and(struct checker *c, const struct match_pattern *a,
+                                         const struct match_pattern *b)
 {
-    struct match *match = new_match(c);
+    struct match_pattern *match = new_match(c);
     uint32_t count = a->steps.count;
     for (uint32_t i = 0; i < a->steps.count; i++) PUSH(c->front, &match->steps, a->steps.items[i]);
     for (uint32_t i = 0; i < b->steps.count; i++) PUSH(c->front, &match->steps, b->steps.items[i]);
@@ -345,7 +347,8 @@ static struct match *combine_and(struct checker *c, const struct match *a, const
     return match;
 }
 
-static bool can_combine(struct checker *c, const struct pattern *pattern, const struct match *a, const struct match *b)
+static bool can_combine(struct checker *c, const struct pattern *pattern, const struct match_pattern *a,
+                        const struct match_pattern *b)
 {
     const struct name *absence = a->absence != NULL ? a->absence : b->absence;
     if (absence != NULL)
@@ -366,7 +369,7 @@ static struct match_list alternatives_of(struct checker *c, const struct pattern
 {
     struct match_list all = {0};
     if (pattern->kind == PATTERN_SEQ) {
-        struct match *match = seq_of(c, pattern);
+        struct match_pattern *match = seq_of(c, pattern);
         if (match != NULL) PUSH(c->front, &all, match);
     }
     for (uint32_t i = 0; i < pattern->operands.count; i++) {
@@ -403,7 +406,7 @@ static void use_pattern(struct checker *c, struct stream_decl *stream, const str
                    "`%s` cannot be applied to a named pattern", op->kind == OP_KIND_ARROW ? "->" : op->info->name);
     }
     for (uint32_t i = 0; i < pattern->matches.count; i++) {
-        struct match *match = new_match(c);
+        struct match_pattern *match = new_match(c);
         *match = *pattern->matches.items[i];
         match->steps.items = arena_alloc(&c->front->arena, match->steps.count * sizeof *match->steps.items);
         memcpy(match->steps.items, pattern->matches.items[i]->steps.items,
@@ -449,7 +452,7 @@ void check_collect_steps(struct checker *c, struct stream_decl *stream)
             map_get(&c->tables, stream->ops.items[i].step.source.text) == NULL)
             PUSH(c->front, &stream->steps, &stream->ops.items[i].step);
     for (uint32_t i = 0; i < stream->matches.count; i++) {
-        struct match *match = stream->matches.items[i];
+        struct match_pattern *match = stream->matches.items[i];
         for (uint32_t j = 0; j < match->steps.count; j++) PUSH(c->front, &stream->steps, &match->steps.items[j].step);
         for (uint32_t j = 0; j < match->negations.count; j++)
             PUSH(c->front, &stream->steps, &match->negations.items[j].step);
@@ -479,13 +482,13 @@ void check_patterns(struct checker *c)
 
 struct seen_parts {
     const struct scope *scope;
-    const struct part *first;
+    const struct event_part *first;
     bool has_two;
 };
 static bool visit_part(void *self, struct expr *expr)
 {
     struct seen_parts *seen = self;
-    const struct part *part = expr->kind == EXPR_NAME ? check_find_part(seen->scope, expr->name) : NULL;
+    const struct event_part *part = expr->kind == EXPR_NAME ? check_find_part(seen->scope, expr->name) : NULL;
     seen->has_two |= part != NULL && seen->first != NULL && part != seen->first;
     if (part != NULL) seen->first = part;
     return true;
@@ -511,11 +514,11 @@ static void check_key(struct checker *c, const struct stream_decl *stream)
     if (stream->match_key != NULL) check_expr(c, &scope, stream->match_key);
 }
 
-static void add_visible(struct checker *c, struct scope *scope, const struct match *match)
+static void add_visible(struct checker *c, struct scope *scope, const struct match_pattern *match)
 {
     for (uint32_t i = 0; i < match->steps.count; i++) {
         const struct step *step = &match->steps.items[i].step;
-        struct part *known = check_find_part(scope, step->alias.text);
+        struct event_part *known = check_find_part(scope, step->alias.text);
         if (known == NULL)
             add_part(c, scope, step);
         else
@@ -529,7 +532,7 @@ void check_begin_match(struct checker *c, struct stream_state *state)
     bool is_pattern = map_get(&c->patterns, stream->step.source.text) != NULL;
     check_key(c, stream);
     for (uint32_t i = 0; i < stream->matches.count; i++) {
-        struct match *match = stream->matches.items[i];
+        struct match_pattern *match = stream->matches.items[i];
         if (!is_pattern) check_conditions(c, match);
         check_negations(c, match);
         check_optional_end(c, match);
@@ -554,12 +557,12 @@ void check_begin_match(struct checker *c, struct stream_state *state)
 
 /* ---- Parts ---- */
 
-static const struct part *find_by_root(const struct checker *c, const struct scope *scope, struct text type)
+static const struct event_part *find_by_root(const struct checker *c, const struct scope *scope, struct text type)
 {
     uintptr_t id = (uintptr_t)map_get(&c->type_ids, type);
-    const struct part *found = NULL;
+    const struct event_part *found = NULL;
     for (uint32_t i = 0; id != 0 && i < scope->parts.count; i++) {
-        const struct part *part = &scope->parts.items[i];
+        const struct event_part *part = &scope->parts.items[i];
         if (part->roots == NULL || (part->roots[(id - 1) / 64] >> ((id - 1) % 64) & 1) == 0) continue;
         if (found != NULL) return NULL;
         found = part;
@@ -567,18 +570,18 @@ static const struct part *find_by_root(const struct checker *c, const struct sco
     return found;
 }
 
-const struct part *check_resolve_part(const struct checker *c, const struct scope *scope, struct text name)
+const struct event_part *check_resolve_part(const struct checker *c, const struct scope *scope, struct text name)
 {
-    const struct part *found = check_find_part(scope, name);
+    const struct event_part *found = check_find_part(scope, name);
     if (found != NULL) return found;
     for (uint32_t i = 0; i < scope->parts.count; i++)
         if (text_equal(scope->parts.items[i].source, name)) return &scope->parts.items[i];
     return find_by_root(c, scope, name);
 }
 
-void check_add_part(struct checker *c, struct scope *scope, const struct part *part)
+void check_add_part(struct checker *c, struct scope *scope, const struct event_part *part)
 {
-    struct part *known = check_find_part(scope, part->name);
+    struct event_part *known = check_find_part(scope, part->name);
     if (known == NULL)
         PUSH(c->front, &scope->parts, *part);
     else
@@ -631,7 +634,7 @@ static bool add_equality(struct checker *c, const struct scope *scope, struct st
     return true;
 }
 
-static const struct expr *field_of_side(struct checker *c, const struct part *part, const struct expr *key)
+static const struct expr *field_of_side(struct checker *c, const struct event_part *part, const struct expr *key)
 {
     if (key->kind == EXPR_CALL) return key;
     const struct expr *name = key->kind == EXPR_ACCESS ? key->operands.items[0] : key;
@@ -728,11 +731,11 @@ static void add_sides(struct checker *c, struct stream_state *state)
         const struct step *step = &stream->branches.items[i];
         uint64_t *roots = NULL;
         check_add_roots(c, &roots, step);
-        struct part part = {.name = step->alias.text.length > 0 ? step->alias.text : step->source.text,
-                            .source = step->source.text,
-                            .roots = roots,
-                            .shape = check_shape_of_step(c, step),
-                            .lookup_rows = check_lookup_rows(c, step)};
+        struct event_part part = {.name = step->alias.text.length > 0 ? step->alias.text : step->source.text,
+                                  .source = step->source.text,
+                                  .roots = roots,
+                                  .shape = check_shape_of_step(c, step),
+                                  .lookup_rows = check_lookup_rows(c, step)};
         for (uint32_t j = 0; j < i; j++) {
             bool is_same = text_equal(stream->branches.items[j].source.text, part.source);
             if (!is_same && !text_equal(state->scope.parts.items[j].name, part.name)) continue;
@@ -780,11 +783,12 @@ static void check_on(struct checker *c, struct stream_state *state, const struct
 
 /* Returns the shape of a joined event. It has one field per side, and the sides' own fields are also readable by
  * unqualified name. */
-static const struct shape *joined_shape(struct checker *c, struct stream_decl *stream, const struct part_list *parts)
+static const struct event_shape *joined_shape(struct checker *c, struct stream_decl *stream,
+                                              const struct part_list *parts)
 {
-    const struct shape *fields = stream->branches.count == 1 ? NULL : check_branches_shape(c, stream);
+    const struct event_shape *fields = stream->branches.count == 1 ? NULL : check_branches_shape(c, stream);
     if (fields == NULL) return NULL;
-    struct shape *shape = shape_new(c, stream->name.text);
+    struct event_shape *shape = shape_new(c, stream->name.text);
     MAP_EACH (entry, &fields->fields) shape_put(shape, text_slice(entry->key, entry->key_length), KIND_UNKNOWN);
     for (uint32_t i = 0; i < parts->count; i++) shape_put(shape, parts->items[i].name, KIND_UNKNOWN);
     return shape;

@@ -16,19 +16,19 @@ struct equality { /* A condition `own == earlier`. Both sides are rewritten to r
 
 struct inference {
     struct checker *c;
-    struct match *match;
+    struct match_pattern *match;
     uint32_t count; /* Number of steps and negations. */
     LIST_OF(struct equality) equalities; /* Ordered by step. */
 };
 
-static struct step *step_at(const struct match *match, uint32_t at)
+static struct step *step_at(const struct match_pattern *match, uint32_t at)
 {
     return at < match->steps.count ? &match->steps.items[at].step
                                    : &match->negations.items[at - match->steps.count].step;
 }
 
 /* True if step `earlier` has an event whenever the condition `at` is tested against a run. */
-static bool has_matched_before(const struct match *match, uint32_t earlier, uint32_t at)
+static bool has_matched_before(const struct match_pattern *match, uint32_t earlier, uint32_t at)
 {
     if (program_loop_is_optional(step_at(match, earlier)->loop)) return false;
     if (at < match->steps.count) return earlier < at || earlier == 0;
@@ -102,7 +102,7 @@ static bool is_useful(const struct inference *in, const struct equality *const *
 /* Adds a component, unless the key already has it or applies to other steps. */
 static void add_component(const struct inference *in, struct expr *component, const struct equality *const *selected)
 {
-    struct match *match = in->match;
+    struct match_pattern *match = in->match;
     for (uint32_t i = 0; i < match->key.count; i++)
         if (expr_equal(match->key.items[i], component)) return;
     for (uint32_t i = 0; match->key.count > 0 && i < in->count; i++)
@@ -137,7 +137,7 @@ static void infer_key(const struct inference *in)
 /* True if a run always waits for exactly one step, and every step that reads an earlier one has an equality. */
 static bool supports_step_keys(const struct inference *in)
 {
-    const struct match *match = in->match;
+    const struct match_pattern *match = in->match;
     uint64_t keyed_steps = 0;
     for (uint32_t i = 0; i < in->equalities.count && in->equalities.items[i].step < match->steps.count; i++)
         keyed_steps |= UINT64_C(1) << in->equalities.items[i].step;
@@ -150,7 +150,7 @@ static bool supports_step_keys(const struct inference *in)
 }
 
 /* Returns true if the sequence has equalities between steps. */
-static bool analyze(struct checker *c, const struct stream_decl *stream, struct match *match)
+static bool analyze(struct checker *c, const struct stream_decl *stream, struct match_pattern *match)
 {
     struct inference in = {.c = c, .match = match, .count = match->steps.count + match->negations.count};
     for (uint32_t i = 0; i < in.count; i++) {
@@ -177,7 +177,7 @@ void check_infer_match_keys(struct checker *c, const struct stream_decl *stream)
 {
     bool has_equalities = false, lacks_key = false;
     for (uint32_t i = 0; stream->match_key == NULL && i < stream->matches.count; i++) {
-        struct match *match = stream->matches.items[i];
+        struct match_pattern *match = stream->matches.items[i];
         bool has_runs = match->steps.count + match->negations.count > 1 || step_at(match, 0)->loop != PROGRAM_LOOP_NONE;
         has_equalities |= analyze(c, stream, match);
         lacks_key |= has_runs && match->key.count == 0 && !match->has_step_keys;

@@ -6,8 +6,8 @@
 #include "common/base/time_pattern.h"
 #include "common/vpl/check/check.h"
 
-static void reset_scope_for_new_event(struct stream_state *state, struct shape *shape);
-static struct shape *check_items(struct checker *c, struct stream_state *state, struct op *op);
+static void reset_scope_for_new_event(struct stream_state *state, struct event_shape *shape);
+static struct event_shape *check_items(struct checker *c, struct stream_state *state, struct op *op);
 static void check_where(struct checker *c, struct stream_state *state, struct op *op);
 
 /* ==== sources =======================================================================================================
@@ -82,19 +82,19 @@ void check_add_step(struct checker *c, struct scope *scope, const struct step *s
     for (uint32_t i = 0; parts != NULL && i < parts->count; i++) check_add_part(c, scope, &parts->items[i]);
 }
 
-const struct shape *check_shape_of_step(struct checker *c, const struct step *step)
+const struct event_shape *check_shape_of_step(struct checker *c, const struct step *step)
 {
     return step->stream == PROGRAM_NONE ? shape_of_event(c, step->source.text) : c->infos[step->stream].shape;
 }
 
 /* A merged event has the fields of all its sources. The shape is unknown if any source's shape is unknown or
  * MERGE_WORK_MAX is exceeded. */
-const struct shape *check_branches_shape(struct checker *c, struct stream_decl *stream)
+const struct event_shape *check_branches_shape(struct checker *c, struct stream_decl *stream)
 {
     if (stream->branches.count == 1) return check_shape_of_step(c, &stream->branches.items[0]);
-    struct shape *merged = shape_new(c, stream->name.text);
+    struct event_shape *merged = shape_new(c, stream->name.text);
     for (uint32_t i = 0; i < stream->branches.count; i++) {
-        const struct shape *shape = check_shape_of_step(c, &stream->branches.items[i]);
+        const struct event_shape *shape = check_shape_of_step(c, &stream->branches.items[i]);
         if (shape == NULL || c->merge_work > MERGE_WORK_MAX) return NULL;
         c->merge_work += (uint32_t)shape->fields.count;
         MAP_EACH (entry, &shape->fields) {
@@ -575,7 +575,7 @@ static void check_aggregate(struct checker *c, struct stream_state *state, struc
     state->scope.has_window = state->window != NULL;
     state->scope.is_latest = state->window != NULL && state->window->window.kind == PROGRAM_WINDOW_LATEST;
     state->scope.is_trailing = state->window != NULL && state->window->window.is_trailing;
-    struct shape *shape = check_items(c, state, op);
+    struct event_shape *shape = check_items(c, state, op);
     state->scope.is_aggregate = false;
     op->group = state->group;
     op->has_partition = state->key != NULL;
@@ -679,7 +679,7 @@ void check_bad_args(struct checker *c, const struct op *op, struct position at)
 
 /* Resets the scope after an operator that builds a new event. Source names, aliases and parts are not visible
  * downstream. */
-static void reset_scope_for_new_event(struct stream_state *state, struct shape *shape)
+static void reset_scope_for_new_event(struct stream_state *state, struct event_shape *shape)
 {
     state->is_built = true;
     state->scope.shape = shape;
@@ -688,13 +688,13 @@ static void reset_scope_for_new_event(struct stream_state *state, struct shape *
     state->scope.roots = NULL;
 }
 
-struct shape *check_emit_items(struct checker *c, struct scope *scope, const struct stmt *emit)
+struct event_shape *check_emit_items(struct checker *c, struct scope *scope, const struct stmt *emit)
 {
     return check_item_list(c, scope, &emit->items, emit->name.text, "emit", "usage: emit T(name: expression, ...)");
 }
 
 /* Checks that the operator's items have unique names (E009, E022). Returns the shape of the new event. */
-static struct shape *check_items(struct checker *c, struct stream_state *state, struct op *op)
+static struct event_shape *check_items(struct checker *c, struct stream_state *state, struct op *op)
 {
     return check_item_list(c, &state->scope, &op->args, state->stream->name.text, op->info->name, op->info->signature);
 }
@@ -720,8 +720,8 @@ static void check_print(struct checker *c, struct stream_state *state, struct op
 /* Checks the items of .select or .emit. Fields copied by `*` keep their known types. */
 static void check_built(struct checker *c, struct stream_state *state, struct op *op)
 {
-    const struct shape *before = state->scope.shape;
-    struct shape *shape = check_items(c, state, op);
+    const struct event_shape *before = state->scope.shape;
+    struct event_shape *shape = check_items(c, state, op);
     /* An item that overwrites the field with the upstream key makes that key unreadable. */
     for (uint32_t i = 0; i < op->args.count && state->scope.result_key != NULL; i++) {
         struct expr field = {.kind = EXPR_NAME, .name = state->scope.result_key->field};

@@ -40,10 +40,10 @@ static int compare_names(const void *a, const void *b)
 void check_lookup(struct checker *c, struct stream_state *state, struct op *op)
 {
     struct table_decl *file = op->table.file = map_get(&c->tables, op->step.source.text);
-    struct part part = {.name = op->step.source.text,
-                        .source = op->step.source.text,
-                        .shape = file != NULL ? file->shape : check_shape_of_step(c, &op->step),
-                        .is_looked_up = true};
+    struct event_part part = {.name = op->step.source.text,
+                              .source = op->step.source.text,
+                              .shape = file != NULL ? file->shape : check_shape_of_step(c, &op->step),
+                              .is_looked_up = true};
     op->table.kind = file != NULL                ? PROGRAM_TABLE_FILE
                      : is_loadable(c, &op->step) ? PROGRAM_TABLE_LOADED
                                                  : PROGRAM_TABLE_DERIVED;

@@ -26,12 +26,12 @@ struct capture_set { /* The values that a join or sequence stores from its input
     LIST_OF(struct program_part_read) reads;
 };
 struct matching { /* the sequence that is being emitted */
-    const struct match *match;
+    const struct match_pattern *match;
     uint32_t group, steps_from, steps_to; /* The current AND group and its step range, in which names are resolved. */
     struct capture_set capture_set;
 };
 
-struct table { /* A lookup table and the columns that expressions read from it. */
+struct emitted_table { /* A lookup table and the columns that expressions read from it. */
     struct program_table *out; /* Completed by emit_tables(). */
     LIST_OF(uint32_t) columns;
     LIST_OF(uint64_t) ids; /* The distinct values of program_lookup.id so far. */
@@ -61,7 +61,7 @@ struct emitter {
     struct path_set *own_reads;
     struct path_set *function_reads; /* Paths read by each function, indexed like ast.functions. */
     struct matching *matching; /* NULL unless a sequence is being emitted. */
-    LIST_OF(struct table) tables;
+    LIST_OF(struct emitted_table) tables;
     uint32_t code_start;
     uint32_t depth; /* Operand stack depth at the current instruction. */
     uint32_t depth_max;
@@ -126,7 +126,7 @@ static inline bool is_outer_join(const struct stream_decl *stream)
 struct program_operator emit_join(struct emitter *e, const struct stream_decl *stream, struct path_set *reads);
 /* Emits one alternative of a sequence. `reads` holds the paths that downstream operators read from a match. */
 struct program_operator emit_match(struct emitter *e, const struct stream_decl *decl,
-                                   const struct program_stream *stream, const struct match *match,
+                                   const struct program_stream *stream, const struct match_pattern *match,
                                    const struct path_set *reads);
 /* Returns the capture index for a field of step `name`, or for its whole event if `member` is NULL. */
 uint32_t emit_captured(struct emitter *e, struct text name, const struct text *member);

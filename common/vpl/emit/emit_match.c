@@ -202,7 +202,7 @@ static uint32_t capture_member(struct emitter *e, struct matching *matching, uin
 
 static uint32_t step_named(const struct matching *matching, struct text name)
 {
-    const struct match *match = matching->match;
+    const struct match_pattern *match = matching->match;
     for (uint32_t i = matching->steps_from; i < matching->steps_to; i++)
         if (text_equal(match->steps.items[i].step.alias.text, name)) return i;
     return PROGRAM_NONE;
@@ -333,7 +333,7 @@ static void emit_conditions(struct emitter *e, const struct step *step, struct p
 /* Restricts name resolution to the AND group that contains `step`. */
 static void enter_group(struct matching *matching, uint32_t step)
 {
-    const struct match *match = matching->match;
+    const struct match_pattern *match = matching->match;
     matching->group = 0;
     while (matching->group + 1 < match->groups.count && match->groups.items[matching->group + 1] <= step)
         matching->group++;
@@ -343,7 +343,7 @@ static void enter_group(struct matching *matching, uint32_t step)
 }
 
 /* Returns the name of a step in the match. If steps of different AND groups share a name, only the first keeps it. */
-static struct text part_name(struct emitter *e, const struct match *match, uint32_t step)
+static struct text part_name(struct emitter *e, const struct match_pattern *match, uint32_t step)
 {
     struct text name = match->steps.items[step].step.alias.text;
     for (uint32_t i = 0; i < step; i++)
@@ -354,7 +354,7 @@ static struct text part_name(struct emitter *e, const struct match *match, uint3
 static struct program_step *emit_steps(struct emitter *e, struct matching *matching,
                                        const struct program_stream *stream, struct program_match *out)
 {
-    const struct match *match = matching->match;
+    const struct match_pattern *match = matching->match;
     struct program_step *steps = arena_zalloc(&e->program->arena, match->steps.count * sizeof *steps);
     for (uint32_t i = 0; i < match->steps.count; i++) {
         const struct match_step *from = &match->steps.items[i];
@@ -384,7 +384,7 @@ static uint32_t first_bit(uint32_t bits)
 static void emit_negations(struct emitter *e, struct matching *matching, const struct program_stream *stream,
                            struct program_match *out)
 {
-    const struct match *match = matching->match;
+    const struct match_pattern *match = matching->match;
     struct program_negation *negations =
         arena_zalloc(&e->program->arena, (match->negations.count + 1) * sizeof *negations);
     for (uint32_t i = 0; i < match->negations.count; i++) {
@@ -408,7 +408,7 @@ static const struct program_argument *emit_key(struct emitter *e, const struct e
 }
 
 /* An input shares the array `out->key` if its key is the same, so that the engine looks it up only once. */
-static void emit_inferred_key(struct emitter *e, const struct program_stream *stream, const struct match *match,
+static void emit_inferred_key(struct emitter *e, const struct program_stream *stream, const struct match_pattern *match,
                               struct program_match *out)
 {
     const struct program_argument **keys =
@@ -426,7 +426,7 @@ static void emit_inferred_key(struct emitter *e, const struct program_stream *st
 }
 
 struct program_operator emit_match(struct emitter *e, const struct stream_decl *decl,
-                                   const struct program_stream *stream, const struct match *match,
+                                   const struct program_stream *stream, const struct match_pattern *match,
                                    const struct path_set *reads)
 {
     struct program_operator out = {.kind = OPERATOR_MATCH,

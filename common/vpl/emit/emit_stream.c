@@ -812,32 +812,35 @@ static bool is_terminal(const struct stream_decl *decl, const struct program_str
 
 /* ---- Linking streams to their consumers ---- */
 
-struct feed_list {
-    struct program_feed *items;
+struct consumer_list {
+    struct program_consumer *items;
     uint32_t count;
 };
 
-static void link_feeds(struct emitter *e, struct program_stream *streams, uint32_t count)
+static void link_consumers(struct emitter *e, struct program_stream *streams, uint32_t count)
 {
-    struct feed_list *type_feeds = arena_zalloc(&e->front->arena, (e->types.count + 1) * sizeof *type_feeds);
-    struct feed_list *stream_feeds = arena_zalloc(&e->front->arena, (count + 1) * sizeof *stream_feeds);
+    struct consumer_list *type_consumers =
+        arena_zalloc(&e->front->arena, (e->types.count + 1) * sizeof *type_consumers);
+    struct consumer_list *stream_consumers = arena_zalloc(&e->front->arena, (count + 1) * sizeof *stream_consumers);
     for (uint32_t i = 0; i < count; i++) {
         for (uint32_t j = 0; j < streams[i].inputs_count; j++) {
-            struct program_feed feed = {.stream = i, .input = program_input_at(&streams[i], j)};
-            const struct program_input *input = &streams[i].inputs[feed.input];
+            struct program_consumer consumer = {.stream = i, .input = program_input_at(&streams[i], j)};
+            const struct program_input *input = &streams[i].inputs[consumer.input];
             if (input->kind == PROGRAM_INPUT_TIMER) continue;
-            struct feed_list *list =
-                input->kind == PROGRAM_INPUT_STREAM ? &stream_feeds[input->stream] : &type_feeds[input->type];
-            PUSH(e->front, list, feed);
+            struct consumer_list *list =
+                input->kind == PROGRAM_INPUT_STREAM ? &stream_consumers[input->stream] : &type_consumers[input->type];
+            PUSH(e->front, list, consumer);
         }
     }
     for (uint32_t i = 0; i < e->types.count; i++) {
-        e->types.items[i].feeds = emit_copy(e, type_feeds[i].items, type_feeds[i].count, sizeof(struct program_feed));
-        e->types.items[i].feeds_count = type_feeds[i].count;
+        e->types.items[i].consumers =
+            emit_copy(e, type_consumers[i].items, type_consumers[i].count, sizeof(struct program_consumer));
+        e->types.items[i].consumers_count = type_consumers[i].count;
     }
     for (uint32_t i = 0; i < count; i++) {
-        streams[i].consumers = emit_copy(e, stream_feeds[i].items, stream_feeds[i].count, sizeof(struct program_feed));
-        streams[i].consumers_count = stream_feeds[i].count;
+        streams[i].consumers =
+            emit_copy(e, stream_consumers[i].items, stream_consumers[i].count, sizeof(struct program_consumer));
+        streams[i].consumers_count = stream_consumers[i].count;
     }
 }
 
@@ -857,7 +860,7 @@ static void type_reads(struct emitter *e, const struct path_set *sets)
     for (uint32_t i = 0; i < e->types.count; i++) {
         struct program_type *type = &e->types.items[i];
         struct path_set set = {0};
-        for (uint32_t j = 0; j < type->feeds_count; j++) path_set_add(e, &set, &sets[type->feeds[j].stream]);
+        for (uint32_t j = 0; j < type->consumers_count; j++) path_set_add(e, &set, &sets[type->consumers[j].stream]);
         type->reads = emit_reads(e, &set);
     }
 }
@@ -890,7 +893,7 @@ void emit_streams(struct emitter *e)
     }
     e->reads = NULL;
     register_other_types(e);
-    link_feeds(e, streams, count);
+    link_consumers(e, streams, count);
     for (uint32_t i = 0; i < count; i++) streams[i].is_terminal = is_terminal(e->ast->streams.items[i], &streams[i]);
     propagate_upstream(e, streams, count, sets);
     type_reads(e, sets);

@@ -5,7 +5,7 @@ static uint32_t table_of(struct emitter *e, struct text name)
 {
     for (uint32_t i = 0; i < e->tables.count; i++)
         if (text_equal(e->tables.items[i].out->name, name)) return i;
-    struct table table = {.out = arena_zalloc(&e->program->arena, sizeof *table.out)};
+    struct emitted_table table = {.out = arena_zalloc(&e->program->arena, sizeof *table.out)};
     *table.out = (struct program_table){.name = emit_text(e, name), .number = e->tables.count};
     PUSH(e->front, &e->tables, table);
     return e->tables.count - 1;
@@ -17,7 +17,7 @@ struct program_table *emit_table_of(struct emitter *e, struct text name)
     return e->tables.items[number].out;
 }
 
-static uint32_t column_of(struct emitter *e, struct table *table, const struct text *segments, uint32_t count)
+static uint32_t column_of(struct emitter *e, struct emitted_table *table, const struct text *segments, uint32_t count)
 {
     uint32_t path = count == 0 ? PROGRAM_NONE : emit_path(e, segments, count);
     for (uint32_t i = 0; i < table->columns.count; i++)
@@ -46,7 +46,7 @@ static void emit_rows(struct emitter *e, const struct table_decl *file, struct p
 }
 
 /* Returns true for the first lookup with this id. */
-static bool add_id(struct emitter *e, struct table *table, uint64_t id)
+static bool add_id(struct emitter *e, struct emitted_table *table, uint64_t id)
 {
     for (uint32_t i = 0; i < table->ids.count; i++)
         if (table->ids.items[i] == id) return false;
@@ -92,7 +92,7 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
         if (!op->table.is_expected) values[i] = emit_argument(e, key->value);
     }
     uint32_t number = table_of(e, op->step.source.text);
-    struct table *table = &e->tables.items[number];
+    struct emitted_table *table = &e->tables.items[number];
     if (op->table.file != NULL && table->out->rows == NULL) emit_rows(e, op->table.file, table->out);
     *lookup = (struct program_lookup){.table = table->out,
                                       .kind = op->table.kind,
@@ -119,7 +119,7 @@ void emit_tables(struct emitter *e)
 {
     const struct program_table **tables = arena_zalloc(&e->program->arena, (e->tables.count + 1) * sizeof *tables);
     for (uint32_t i = 0; i < e->tables.count; i++) {
-        const struct table *table = &e->tables.items[i];
+        const struct emitted_table *table = &e->tables.items[i];
         table->out->columns = emit_copy(e, table->columns.items, table->columns.count, sizeof *table->out->columns);
         table->out->columns_count = table->columns.count;
         tables[i] = table->out;

@@ -395,7 +395,7 @@ static uint64_t hash_step(struct builder *b, const struct parts *parts, const st
     return lineage_mix(id, lineage_of(&b->lineage, &scope, step->where));
 }
 /* A repeated first step stores the times of its events only if the sequence has a time limit. */
-static bool has_sliding_start(const struct match *match)
+static bool has_sliding_start(const struct match_pattern *match)
 {
     const struct step *first = &match->steps.items[0].step;
     for (uint32_t i = 0; program_loop_repeats(first->loop) && first->count_max == 0 && i < match->steps.count; i++)
@@ -403,7 +403,8 @@ static bool has_sliding_start(const struct match *match)
     return false;
 }
 /* Identifies one alternative of a sequence and returns the scope of its matches. */
-static struct lineage_scope identify_match(struct builder *b, const struct flow *flow, const struct match *match)
+static struct lineage_scope identify_match(struct builder *b, const struct flow *flow,
+                                           const struct match_pattern *match)
 {
     struct parts parts = {0};
     uint64_t id = lineage_mix(lineage_mix(hash_modifiers(b, flow), flow->key), match->absence != NULL);

@@ -214,12 +214,12 @@ static void add_receiver(struct receivers *receivers, uint32_t node)
 static void add_feeds(struct graph *graph, uint32_t program, const struct program_type *type,
                       struct receivers *receivers)
 {
-    graph->steps += type->feeds_count;
-    for (uint32_t i = 0; i < type->feeds_count; i++) {
-        const struct program_stream *stream = &graph->programs[program]->streams[type->feeds[i].stream];
-        bool is_accepted = stream->inputs[type->feeds[i].input].kind == PROGRAM_INPUT_TYPE &&
-                           !program_is_table_input(stream, type->feeds[i].input);
-        if (is_accepted) add_receiver(receivers, graph->first[program] + type->feeds[i].stream);
+    graph->steps += type->consumers_count;
+    for (uint32_t i = 0; i < type->consumers_count; i++) {
+        const struct program_stream *stream = &graph->programs[program]->streams[type->consumers[i].stream];
+        bool is_accepted = stream->inputs[type->consumers[i].input].kind == PROGRAM_INPUT_TYPE &&
+                           !program_is_table_input(stream, type->consumers[i].input);
+        if (is_accepted) add_receiver(receivers, graph->first[program] + type->consumers[i].stream);
     }
 }
 
@@ -273,14 +273,14 @@ static bool add_sources(struct graph *graph, uint32_t program, const struct prog
 {
     const struct program *p = graph->programs[program];
     bool is_accepted = false, is_type = sent->type.length == 0 || text_equal(sent->type, type->name);
-    graph->steps += type->feeds_count;
-    for (uint32_t i = 0; i < type->feeds_count; i++) {
-        const struct program_input *input = &p->streams[type->feeds[i].stream].inputs[type->feeds[i].input];
+    graph->steps += type->consumers_count;
+    for (uint32_t i = 0; i < type->consumers_count; i++) {
+        const struct program_input *input = &p->streams[type->consumers[i].stream].inputs[type->consumers[i].input];
         if (!receives(graph, p, input, sent)) continue;
         *is_delivered = true;
         if (!is_type && has_default_typing(&input->from)) continue;
         is_accepted = true;
-        add_receiver(receivers, graph->first[program] + type->feeds[i].stream);
+        add_receiver(receivers, graph->first[program] + type->consumers[i].stream);
     }
     return is_accepted;
 }
@@ -329,7 +329,7 @@ static void find_receivers(struct graph *graph, uint32_t at)
     struct node *node = &graph->nodes[at];
     struct receivers all = {0};
     for (uint32_t i = 0; i < node->stream->consumers_count; i++) {
-        const struct program_feed *feed = &node->stream->consumers[i];
+        const struct program_consumer *feed = &node->stream->consumers[i];
         bool brings_rows = program_is_table_input(&graph->programs[node->program]->streams[feed->stream], feed->input);
         if (!brings_rows) add_unique_receiver(graph, graph->first[node->program] + feed->stream, at, &all);
     }
@@ -471,8 +471,9 @@ static bool reads_by_name(struct graph *graph, const struct program *program, co
 {
     graph->steps += program->types_count;
     for (const struct program_type *type = program->types; type < program->types + program->types_count; type++) {
-        for (uint32_t i = 0; i < type->feeds_count && text_equal(type->name, sent->type); i++, graph->steps++) {
-            const struct program_input *input = &program->streams[type->feeds[i].stream].inputs[type->feeds[i].input];
+        for (uint32_t i = 0; i < type->consumers_count && text_equal(type->name, sent->type); i++, graph->steps++) {
+            const struct program_input *input =
+                &program->streams[type->consumers[i].stream].inputs[type->consumers[i].input];
             if (input->kind == PROGRAM_INPUT_TYPE || receives(graph, program, input, sent)) return true;
         }
     }

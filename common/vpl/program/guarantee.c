@@ -35,8 +35,9 @@ static void add_path(struct search *s, const struct program_from *source)
 
 static void add_sources_of_type(struct search *s, const struct program_type *type)
 {
-    for (uint32_t i = 0; type->has_from && !s->paths->is_truncated && i < type->feeds_count; i++) {
-        const struct program_input *input = &s->program->streams[type->feeds[i].stream].inputs[type->feeds[i].input];
+    for (uint32_t i = 0; type->has_from && !s->paths->is_truncated && i < type->consumers_count; i++) {
+        const struct program_input *input =
+            &s->program->streams[type->consumers[i].stream].inputs[type->consumers[i].input];
         if (input->kind == PROGRAM_INPUT_FROM) add_path(s, &input->from);
     }
 }

@@ -758,7 +758,7 @@ struct program_input {
     struct program_from from;
 };
 
-struct program_feed { /* A destination of events: streams[stream].inputs[input]. */
+struct program_consumer { /* A destination of events: streams[stream].inputs[input]. */
     uint32_t stream;
     uint32_t input;
 };
@@ -770,7 +770,7 @@ struct program_stream {
     uint32_t tables_count; /* Number of inputs that deliver .lookup rows. They come last in `inputs`. */
     const struct program_operator *operators;
     uint32_t operators_count;
-    const struct program_feed *consumers; /* in declaration order */
+    const struct program_consumer *consumers; /* in declaration order */
     uint32_t consumers_count;
     struct program_attributes attributes; /* Those of the events that the consumers receive. */
     /* The paths read by this stream and the functions it calls, excluding downstream streams. */
@@ -797,13 +797,13 @@ static inline uint32_t program_input_at(const struct program_stream *stream, uin
     return i < stream->tables_count ? stream->inputs_count - stream->tables_count + i : i - stream->tables_count;
 }
 
-/* An event type that the program mentions. `feeds` lists the stream inputs that read it, in declaration order. For
+/* An event type that the program mentions. `consumers` lists the stream inputs that read it, in declaration order. For
  * .from inputs, the engine must also check the connector and topic filter. Unused declared types and stream names have
- * no feeds. */
+ * no consumers. */
 struct program_type {
     struct text name;
-    const struct program_feed *feeds;
-    uint32_t feeds_count;
+    const struct program_consumer *consumers;
+    uint32_t consumers_count;
     /* The paths read by all streams downstream of this type, even after an operator builds new events. */
     struct program_reads reads;
     bool is_declared; /* True if the type has an `event` declaration. */

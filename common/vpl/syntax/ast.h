@@ -228,7 +228,7 @@ struct table_decl { /* table Name = csv("path") or json("path") */
     /* The checker sets the remaining fields. */
     LIST_OF(struct text) rows; /* Each row as a JSON object. */
     LIST_OF(uint32_t) lines; /* The line on which each row starts. */
-    struct shape *shape; /* The columns, or NULL if unknown. */
+    struct event_shape *shape; /* The columns, or NULL if unknown. */
     uint64_t hash; /* Hash of the file's content. */
     LIST_OF(uint64_t) checked_keys; /* The op.table.id of each set of keys that the rows were checked for. */
 };
@@ -324,7 +324,7 @@ struct match_negation {
 
 /* One alternative of a sequence. Each operand of AND forms a group of steps. Steps match in order within a group, and
  * groups match in any order. */
-struct match {
+struct match_pattern {
     LIST_OF(struct match_step) steps;
     LIST_OF(struct match_negation) negations;
     LIST_OF(uint32_t) groups; /* Index of the first step of each group. */
@@ -342,7 +342,7 @@ struct loop_read { /* An aggregate or an element of a repeated step, which is re
 };
 
 struct match_list { /* The alternatives of a pattern. */
-    struct match **items;
+    struct match_pattern **items;
     uint32_t count;
 };
 

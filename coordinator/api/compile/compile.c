@@ -315,7 +315,7 @@ static bool add_replaced(struct division_change *division, const struct loss_rep
         is_replaced = is_taken[i] = true;
     }
     division->is_replaced |= is_replaced;
-    division->has_feed |= is_replaced && instance_is_stateful(removed);
+    division->has_feed |= is_replaced && instance_has_feed(removed);
     division->has_state |= is_replaced && removed->has_state;
     return is_replaced;
 }
@@ -427,7 +427,7 @@ static bool changes_session(const struct group *group, const struct spec_pipelin
         const struct spec_pipeline *before = &group->spec->pipelines.items[instance->pipeline];
         if (strcmp(before->name, next->name) != 0) continue;
         if (old != NULL && session_change_in_program(instance, old, program)) return true;
-        if (spec_is_load_balanced(before) != spec_is_load_balanced(next) && instance_is_stateful(instance) &&
+        if (spec_is_load_balanced(before) != spec_is_load_balanced(next) && instance_has_feed(instance) &&
             !reads_only_logs(program) && excludes_duplicates(program))
             return true;
     }
@@ -591,8 +591,7 @@ static bool runs_direct(const struct group *group, const char *name)
 {
     for (uint32_t i = 0; group != NULL && i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
-        if (instance->has_run && strcmp(instance_spec(instance)->name, name) == 0)
-            return !instance_is_stateful(instance);
+        if (instance->has_run && strcmp(instance_spec(instance)->name, name) == 0) return !instance_has_feed(instance);
     }
     return false;
 }

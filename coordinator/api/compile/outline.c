@@ -102,12 +102,12 @@ static void put_stream(struct writer *w, const struct program_stream *stream)
     if (outputs.length > 0) json_put_raw(&w->json, text_builder_view(&outputs));
 }
 
-static void put_feeds(struct writer *w, const struct program_feed *feeds, uint32_t count)
+static void put_consumers(struct writer *w, const struct program_consumer *consumers, uint32_t count)
 {
     put_number(w, count);
     for (uint32_t i = 0; i < count; i++) {
-        put_number(w, feeds[i].stream);
-        put_number(w, feeds[i].input);
+        put_number(w, consumers[i].stream);
+        put_number(w, consumers[i].input);
     }
 }
 
@@ -123,10 +123,10 @@ const char *outline_write(struct arena *arena, const struct program *program, si
     for (uint32_t i = 0; i < program->connectors_count; i++) put_connector(&w, &program->connectors[i]);
     for (uint32_t i = 0; i < program->streams_count && !is_full(&w); i++) put_stream(&w, &program->streams[i]);
     for (uint32_t i = 0; i < program->streams_count; i++)
-        put_feeds(&w, program->streams[i].consumers, program->streams[i].consumers_count);
+        put_consumers(&w, program->streams[i].consumers, program->streams[i].consumers_count);
     for (uint32_t i = 0; i < program->types_count; i++) {
         put_text(&w, program->types[i].name);
-        put_feeds(&w, program->types[i].feeds, program->types[i].feeds_count);
+        put_consumers(&w, program->types[i].consumers, program->types[i].consumers_count);
     }
     json_end_array(&w.json);
     return is_full(&w) ? "" : arena_text(arena, text_builder_view(&out)).data;
@@ -229,14 +229,14 @@ static void take_stream(struct reader *r, struct program_stream *out)
     out->operators = operators;
 }
 
-static const struct program_feed *take_feeds(struct reader *r, uint32_t *count)
+static const struct program_consumer *take_consumers(struct reader *r, uint32_t *count)
 {
-    struct program_feed *feeds = take_list(r, count, sizeof *feeds);
+    struct program_consumer *consumers = take_list(r, count, sizeof *consumers);
     for (uint32_t i = 0; i < *count; i++) {
-        feeds[i].stream = take_below(r, r->program->streams_count);
-        feeds[i].input = take_below(r, r->program->streams[feeds[i].stream].inputs_count);
+        consumers[i].stream = take_below(r, r->program->streams_count);
+        consumers[i].input = take_below(r, r->program->streams[consumers[i].stream].inputs_count);
     }
-    return feeds;
+    return consumers;
 }
 
 const struct program *outline_read(struct arena *arena, struct text outline, const struct vpl_options *options)
@@ -259,10 +259,10 @@ const struct program *outline_read(struct arena *arena, struct text outline, con
     for (uint32_t i = 0; i < program->connectors_count; i++) take_connector(&r, &connectors[i], options);
     for (uint32_t i = 0; i < program->streams_count; i++) take_stream(&r, &streams[i]);
     for (uint32_t i = 0; i < program->streams_count; i++)
-        streams[i].consumers = take_feeds(&r, &streams[i].consumers_count);
+        streams[i].consumers = take_consumers(&r, &streams[i].consumers_count);
     for (uint32_t i = 0; i < program->types_count; i++) {
         types[i].name = take_text(&r);
-        types[i].feeds = take_feeds(&r, &types[i].feeds_count);
+        types[i].consumers = take_consumers(&r, &types[i].consumers_count);
     }
     json_free(values);
     return r.has_failed ? NULL : program;

@@ -19,10 +19,10 @@ static void put_connector(struct json_writer *w, const void *item, const struct 
     connector_spec_write(w, &((const struct connector *)item)->spec, false);
 }
 
-static bool has_stateful_user(const struct control *control, const char *connector)
+static bool has_user_with_feed(const struct control *control, const char *connector)
 {
     MAP_EACH (entry, &control->instances)
-        if (instance_is_stateful(entry->value) && instance_uses(entry->value, connector)) return true;
+        if (instance_has_feed(entry->value) && instance_uses(entry->value, connector)) return true;
     return false;
 }
 
@@ -35,7 +35,7 @@ static void put_with_broker(struct json_writer *w, const void *item, const struc
     if (connector_has_capability(text_of(connector->spec.type), NULL, CONNECTOR_QOS)) {
         json_field_object(w, "broker");
         broker_traits_write(w, control_broker_traits(control, connector));
-        json_field_bool(w, "stateful_pipelines", has_stateful_user(control, connector->spec.name));
+        json_field_bool(w, "stateful_pipelines", has_user_with_feed(control, connector->spec.name));
         json_end_object(w);
     }
     json_end_object(w);

@@ -405,7 +405,7 @@ static bool has_unreported_backlog(const struct request *req, const struct insta
 {
     static const enum condition_type signs[] = {CONDITION_SINK_BACKLOG, CONDITION_BUFFER_FULL,
                                                 CONDITION_FALLING_BEHIND};
-    if (!instance->has_run || !instance_is_stateful(instance)) return false;
+    if (!instance->has_run || !instance_has_feed(instance)) return false;
     bool has_report = telemetry_row(req->backend->telemetry, instance) != NULL;
     bool is_new = clock_wall_ms() < instance->assigned_at_ms + REPORT_DELAY_MS;
     for (size_t i = 0; i < ARRAY_COUNT(signs); i++) {
@@ -426,7 +426,7 @@ static bool check_backlogs(struct request *req, const struct group *group, const
         if (next != NULL && spec_pipeline_find(next, text_of(instance_spec(instance)->name)) != NULL) continue;
         uint64_t records = telemetry_backlog_records(req->backend->telemetry, instance, NULL);
         /* A quarantined instance may have no worker that reports its backlog. */
-        bool is_quarantined = instance_is_quarantined(instance) && instance_is_stateful(instance);
+        bool is_quarantined = instance_is_quarantined(instance) && instance_has_feed(instance);
         if (records == 0 && !is_quarantined) {
             if (!has_unreported_backlog(req, instance)) continue;
             if (instance->current.worker != NULL && request_left_ms(req) > REPORT_LEFT_MS_MIN) {

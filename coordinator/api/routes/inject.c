@@ -9,7 +9,7 @@
 
 #define RUNNER_WAIT_MS 3000u
 
-struct injection {
+struct routed_injection {
     const char *pipeline_id;
     const char *name;
     const char *worker_id; /* The worker that the current call was sent to. */
@@ -22,13 +22,13 @@ static bool poll_runner(struct request *req, bool is_late);
 
 static void fail_routing(struct request *req, const char *why)
 {
-    const struct injection *injection = req->state;
+    const struct routed_injection *injection = req->state;
     request_fail(req, 502, "routing_failed", "Pipeline '%s' did not accept the event: %s", injection->name, why);
 }
 
 static void respond_injected(struct request *req, struct text body)
 {
-    const struct injection *injection = req->state;
+    const struct routed_injection *injection = req->state;
     struct json_writer *w = request_json(req);
     json_begin_object(w);
     json_field_cstr(w, "routed_to", injection->name);
@@ -50,7 +50,7 @@ static bool is_json(struct text body)
 static void on_response(void *arg, const struct http_response *response)
 {
     struct request *req = arg;
-    struct injection *injection = req->state;
+    struct routed_injection *injection = req->state;
     /* After these errors the event was not processed, so a retry is safe. The pipeline may be starting or migrating. */
     bool is_retryable = response->error == ERR_UNREACHABLE ||
                         (response->error == 0 && (response->status == 404 || response->status == 503));
@@ -74,7 +74,7 @@ static void on_response(void *arg, const struct http_response *response)
 /* A retry goes to the instance that has the event, even if the routes or the shards have changed since. */
 static void on_looked_up(struct request *req)
 {
-    struct injection *injection = req->state;
+    struct routed_injection *injection = req->state;
     if (injection->lookup.count > 0) {
         injection->pipeline_id = injection->lookup.attempts[0].pipeline_id;
         injection->name = injection->lookup.attempts[0].name;
@@ -84,7 +84,7 @@ static void on_looked_up(struct request *req)
 
 static bool poll_runner(struct request *req, bool is_late)
 {
-    struct injection *injection = req->state;
+    struct routed_injection *injection = req->state;
     const struct instance *instance = control_instance(backend_control(req->backend), injection->pipeline_id);
     const char *obstacle = inject_obstacle(instance);
     if (inject_should_wait(instance) && !is_late) return false;
@@ -134,7 +134,7 @@ void api_group_inject(struct request *req)
         request_fail(req, 502, "routing_failed", "The pipeline has no instance");
         return;
     }
-    struct injection *injection = request_state(req, sizeof *injection);
+    struct routed_injection *injection = request_state(req, sizeof *injection);
     injection->pipeline_id = request_copy(req, instance->pipeline_id);
     injection->name = request_copy(req, instance->name);
     injection->until_ms = clock_monotonic_ms() + RUNNER_WAIT_MS;

@@ -51,7 +51,7 @@ static uint64_t lag_of(const struct cluster_view *view, const struct replog_peer
 static const char *member_status(const struct cluster_view *view, const struct backend *backend, uint32_t node_id)
 {
     const struct replog_peer_status *peer = find_peer(view->peers, view->peers_count, node_id);
-    const struct member *member = control_member(backend_control(backend), node_id);
+    const struct cluster_member *member = control_member(backend_control(backend), node_id);
     /* A permanent spare is not waiting for promotion, so being a non-voter does not make it CATCHING_UP. */
     bool is_spare = member != NULL && member->is_spare;
     if (node_id == backend->node_id) return view->status.role == REPLOG_SPARE && !is_spare ? "CATCHING_UP" : "HEALTHY";
@@ -83,7 +83,7 @@ static void put_positions(struct json_writer *w, const struct cluster_view *view
         json_put_u64(w, peer->last_contact_ms);
 }
 
-static void put_identity(struct json_writer *w, const struct member *member)
+static void put_identity(struct json_writer *w, const struct cluster_member *member)
 {
     json_field_u64(w, "node_id", member->node_id);
     json_field_cstr(w, "address", member->address);
@@ -91,7 +91,7 @@ static void put_identity(struct json_writer *w, const struct member *member)
 }
 
 static void put_member(struct json_writer *w, const struct cluster_view *view, const struct backend *backend,
-                       const struct member *member)
+                       const struct cluster_member *member)
 {
     json_begin_object(w);
     put_identity(w, member);
@@ -142,21 +142,21 @@ static void respond_members(struct request *req)
 }
 
 /* Returns the member named in the path. On error, responds with 400 or 404 and returns NULL. */
-static const struct member *named_member(struct request *req)
+static const struct cluster_member *named_member(struct request *req)
 {
     uint64_t node_id = 0;
     if (text_parse_u64(text_of(req->args[0]), UINT32_MAX, &node_id) != 0) {
         request_fail(req, 400, "invalid_parameter", "The member must be given as a numeric node id");
         return NULL;
     }
-    const struct member *member = control_member(backend_control(req->backend), (uint32_t)node_id);
+    const struct cluster_member *member = control_member(backend_control(req->backend), (uint32_t)node_id);
     if (member == NULL) request_fail(req, 404, "member_not_found", "There is no member %u", (unsigned)node_id);
     return member;
 }
 
 static void respond_member(struct request *req)
 {
-    const struct member *member = named_member(req);
+    const struct cluster_member *member = named_member(req);
     if (member == NULL) return;
     struct cluster_view view;
     struct json_writer *w = request_json(req);
@@ -258,7 +258,7 @@ void api_member_get(struct request *req)
 static void on_added(struct request *req, uint64_t index, int result)
 {
     const struct control *control = backend_control(req->backend);
-    const struct member *member = control_member_at(control, req->state);
+    const struct cluster_member *member = control_member_at(control, req->state);
     (void)index;
     if (result == ERR_EXISTS) {
         request_fail(req, 409, "member_exists",
@@ -369,7 +369,7 @@ static void on_promoted(struct request *req, uint64_t index, int result)
 
 void api_member_promote(struct request *req)
 {
-    const struct member *member = named_member(req);
+    const struct cluster_member *member = named_member(req);
     if (member == NULL) return;
     if (!member->is_spare) {
         respond_member(req);
@@ -483,7 +483,7 @@ void api_leader_transfer(struct request *req)
         return;
     }
     read_cluster_view(req->backend, &view);
-    const struct member *member =
+    const struct cluster_member *member =
         node_id == 0 ? NULL : control_member(backend_control(req->backend), (uint32_t)node_id);
     if (node_id != 0 && member == NULL) {
         request_fail(req, 404, "member_not_found", "There is no member %u", (unsigned)node_id);

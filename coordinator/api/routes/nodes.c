@@ -125,7 +125,7 @@ void api_nodes(struct request *req)
         arena_zalloc(&req->arena, (control->members_count + control->workers.count + 1) * sizeof *survey->targets);
     json_begin_object(w);
     json_field_array(w, "nodes");
-    for (const struct member *m = control->members; m < control->members + control->members_count; m++) {
+    for (const struct cluster_member *m = control->members; m < control->members + control->members_count; m++) {
         char id[12];
         (void)snprintf(id, sizeof id, "%" PRIu32, m->node_id);
         struct target target = target_of(req, "coordinator", id, m->address);

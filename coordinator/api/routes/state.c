@@ -10,14 +10,14 @@
 #define PAGE_BYTES (512u << 10) /* No further replica adds entries to a page of this size. */
 #define WORKER_TIMEOUT_MS 3000u
 
-struct cursor { /* Clients see it as "REPLICA-EPOCH-POSITION". */
+struct page_cursor { /* Clients see it as "REPLICA-EPOCH-POSITION". */
     uint64_t replica;
     uint64_t epoch; /* The position is valid only for this epoch. */
     uint64_t position;
 };
 
 struct listing {
-    struct cursor from;
+    struct page_cursor from;
     uint64_t limit; /* The number of entries that the page still takes. */
     uint32_t replica; /* The replica that is being requested. */
     struct text_builder next; /* The cursor of the next page. Once it is set, the page is complete. */
@@ -160,7 +160,7 @@ static void request_from(struct request *req, uint32_t replica)
     respond(req);
 }
 
-static bool parse_cursor(struct text text, struct cursor *out)
+static bool parse_cursor(struct text text, struct page_cursor *out)
 {
     struct text replica, epoch;
     return text_cut(text, '-', &replica, &text) && text_cut(text, '-', &epoch, &text) &&

@@ -221,7 +221,7 @@ static void put_standby(struct json_writer *w, const struct control *control, co
     const struct standby *standby = &host->standby;
     const struct missing_dependency *obstacle = dependencies_standby_obstacle(instance);
     json_put_key(w, "standby");
-    if (!instance_is_stateful(host)) {
+    if (!instance_has_feed(host)) {
         json_put_null(w);
         return;
     }

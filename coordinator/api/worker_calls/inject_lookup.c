@@ -47,7 +47,7 @@ static void on_response(void *arg, const struct http_response *response)
 static void start_query(struct request *req, struct inject_lookup *lookup, const struct instance *instance)
 {
     const struct worker *worker = inject_runner(instance);
-    if (!instance_is_stateful(instance) || instance->reshard == RESHARD_PREDECESSOR) return;
+    if (!instance_has_feed(instance) || instance->reshard == RESHARD_PREDECESSOR) return;
     lookup->is_incomplete |= worker == NULL;
     if (worker == NULL) return;
     struct query *query = arena_alloc(&req->arena, sizeof *query);

@@ -1,5 +1,5 @@
 /* Finds the earlier attempts of an injection that has an idempotency key. Each pipeline stores the keys of its own
- * events. Another body or a changed route can lead to other instances, so all stateful instances of the group are
+ * events. Another body or a changed route can lead to other instances, so all of the group's instances with a feed are
  * queried before any event is sent. An instance that is unavailable is skipped. */
 #pragma once
 

@@ -299,7 +299,7 @@ static void add_shard(struct input_history *history, const struct instance *inst
         fail(history, 503, "not_ready", instance->name, reason != NULL ? reason : "it is not running");
     else if (text_is(text_of(instance_program_at(host, host->current.epoch).pipeline->history), "off"))
         fail(history, 409, "no_history", instance->name, "it has the setting `history: off`; remove that setting");
-    else if (!instance_is_stateful(host))
+    else if (!instance_has_feed(host))
         fail(history, 409, "no_history", instance->name,
              "it is a direct pipeline, which stores no inputs; give it the setting `history: 24h`");
     if (history->status != 0) return;

@@ -37,11 +37,11 @@ static int apply_leader_changed(struct change *change, const struct command_lead
 
 /* ---- Members, sorted by node id ---- */
 
-static struct member *member_insert(struct control *c, uint32_t node_id)
+static struct cluster_member *member_insert(struct control *c, uint32_t node_id)
 {
     uint32_t at = c->members_count++;
     for (; at > 0 && c->members[at - 1].node_id > node_id; at--) c->members[at] = c->members[at - 1];
-    c->members[at] = (struct member){.node_id = node_id};
+    c->members[at] = (struct cluster_member){.node_id = node_id};
     return &c->members[at];
 }
 
@@ -62,11 +62,11 @@ static int apply_member_put(struct change *change, const struct command_member_p
     struct control *c = change->c;
     if (cmd->address == NULL || cmd->node_id > LIMIT_RAFT_NODES_MAX || (cmd->node_id == 0 && !cmd->is_added))
         return ERR_INVALID;
-    const struct member *existing = control_member_at(c, cmd->address);
+    const struct cluster_member *existing = control_member_at(c, cmd->address);
     uint32_t id = cmd->node_id != 0 ? cmd->node_id : existing != NULL ? existing->node_id : free_node_id(c);
     if (id == 0) return ERR_FULL;
     if ((c->members_removed >> id & 1) != 0 && !cmd->is_added) return ERR_REFUSED;
-    struct member *member = (struct member *)control_member(c, id);
+    struct cluster_member *member = (struct cluster_member *)control_member(c, id);
     if (cmd->is_added && existing != member) return ERR_EXISTS;
     bool is_new = member == NULL;
     c->members_removed &= ~(1u << id);
@@ -81,7 +81,7 @@ static int apply_member_put(struct change *change, const struct command_member_p
 
 static int apply_member_promoted(struct change *change, const struct command_member_promoted *cmd)
 {
-    struct member *member = (struct member *)control_member(change->c, cmd->node_id);
+    struct cluster_member *member = (struct cluster_member *)control_member(change->c, cmd->node_id);
     if (member == NULL) return ERR_NOT_FOUND;
     member->is_spare = false;
     return 0;
@@ -105,7 +105,7 @@ static int apply_state_checked(struct change *change, const struct command_state
 static int apply_member_removed(struct change *change, const struct command_member_removed *cmd)
 {
     struct control *c = change->c;
-    struct member *member = (struct member *)control_member(c, cmd->node_id);
+    struct cluster_member *member = (struct cluster_member *)control_member(c, cmd->node_id);
     if (member == NULL) return ERR_NOT_FOUND;
     fields_free(member_fields(), member);
     uint32_t at = (uint32_t)(member - c->members);

@@ -10,7 +10,7 @@ void copies_reported(struct change *change, struct instance *instance, const str
 {
     bool is_processing = report->state == RUN_STARTING && report->claim == RUN_CLAIM_PROCESSING;
     bool is_running = report->state == RUN_RUNNING || is_processing;
-    bool is_stateful = report->is_stateful || report->has_state;
+    bool has_feed = report->has_feed || report->has_state;
     if (report->epoch == instance->processing_epoch) instance->is_sink_down = is_processing;
     if (!is_running && report->claim != RUN_CLAIM_READY) return;
     if (instance_is_member(instance)) {
@@ -23,19 +23,19 @@ void copies_reported(struct change *change, struct instance *instance, const str
     }
     /* A new state without a journal would count as lost after a crash. Its claim is only useful to get a standby. */
     bool is_claim_early = report->claim == RUN_CLAIM_UNSTORED && change->c->workers.count == 1;
-    if (is_stateful && !is_claim_early && copies_may_claim(instance, worker, report->epoch)) {
+    if (has_feed && !is_claim_early && copies_may_claim(instance, worker, report->epoch)) {
         standby_end(change, instance, NULL, false);
         holders_name_primary(change, instance, worker, report->epoch);
     }
     if (instance_desired_epoch(instance, worker) != report->epoch) return;
-    instance->is_stateful = is_stateful;
-    instance->has_state &= is_stateful;
-    if (!is_stateful) standby_end(change, instance, NULL, false);
+    instance->has_feed = has_feed;
+    instance->has_state &= has_feed;
+    if (!has_feed) standby_end(change, instance, NULL, false);
     instance->copies.lacks_share = false;
     instance->copies.backup = (struct backup_copy){0};
     instance->copies.has_gap &= !is_running;
     mem_free_at(&instance->copies.damage);
-    if (!is_stateful && (instance->copies.holders.count > 0 || copies_are_needed(instance)))
+    if (!has_feed && (instance->copies.holders.count > 0 || copies_are_needed(instance)))
         holders_release_all(change, instance, report->epoch);
     if (is_running && copy_role_is(&instance->copies.primary, worker->id)) {
         /* An update may have changed whether the state is on disk, and has made the worker's older copies stale. */

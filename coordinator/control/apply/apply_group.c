@@ -398,10 +398,10 @@ int apply_group_paused(struct change *change, const struct command_group_paused 
                                              : set_pipeline_paused(change, group, cmd->pipeline, cmd->is_paused);
     if (!has_changed) return 0;
     group_mark_desired_changed(change, group);
-    /* A direct pipeline restarts with an input backlog, which a worker creates only when it builds the pipeline. */
+    /* A direct pipeline restarts with an input queue, which a worker creates only when it builds the pipeline. */
     for (uint32_t i = 0; cmd->is_paused && i < group->instances.count; i++) {
         struct instance *instance = group->instances.items[i];
-        if (belongs_to(instance, cmd->pipeline) && !instance->is_stateful && instance_runs_undisturbed(instance) &&
+        if (belongs_to(instance, cmd->pipeline) && !instance->has_feed && instance_runs_undisturbed(instance) &&
             instance->roll == ROLL_NONE)
             instance_reassign(change, instance, NULL);
     }

@@ -321,7 +321,7 @@ static void server_reported(struct change *change, struct instance *instance, co
     bool has_ended = standby_has_ended(report->state);
     if (!has_ended && report->standby != report->epoch && report->standby_lost != report->epoch) return;
     holders_notify_primary(change, instance);
-    if (report->standby == report->epoch && !report->is_stateful) {
+    if (report->standby == report->epoch && !report->has_feed) {
         instance->copies.stateless_epoch = report->epoch;
         worker_mark_desired_changed(change, instance_next(instance)->worker);
     } else if (report->standby == report->epoch) {

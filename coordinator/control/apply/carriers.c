@@ -27,7 +27,7 @@ void carriers_add_member(struct change *change, struct instance *member)
     struct instance *carrier = control_instance(change->c, id);
     member->sharing.carrier = carrier != NULL ? carrier : create(change, member, id);
     member->sharing.feed_id = mem_strdup(id);
-    member->is_stateful = true;
+    member->has_feed = true;
     instance_touch(change, member);
 }
 

@@ -53,7 +53,7 @@ void control_assume_lost_progress(struct control *c)
     if (c->cluster_id == NULL) c->cluster_id = mem_strdup("unknown");
     MAP_EACH (entry, &c->instances) {
         struct instance *instance = entry->value;
-        bool may_have_state = instance->has_run ? instance->is_stateful : !instance_spec(instance)->reads.is_direct;
+        bool may_have_state = instance->has_run ? instance->has_feed : !instance_spec(instance)->reads.is_direct;
         if (may_have_state && !instance_is_member(instance) && !copies_are_needed(instance))
             instance->copies.primary.epoch = 1;
         instance->copies.generation = 0; /* After a lost claim, the log names a later one than the copy. */

@@ -1,6 +1,6 @@
 /* Suspends pipelines that take down workers. A worker that crashes or hangs in a pipeline's code reports that pipeline
  * before it exits. The second such report quarantines the instance. It stays placed with a paused engine, so its inputs
- * go to the input backlog. If it crashes even then, it is stopped.
+ * go to the input queue. If it crashes even then, it is stopped.
  *
  * A member of a shared feed is quarantined by its first report.
  *
@@ -77,8 +77,8 @@ static void pause_engine(struct change *change, struct instance *instance, uint6
     for (size_t i = 0; i < ARRAY_COUNT(epochs); i++)
         if (epochs[i] > instance->cleared_epoch) instance->cleared_epoch = epochs[i];
     instance->crashed_epoch = 0;
-    /* A direct pipeline gets an input backlog only if it starts paused. */
-    if (!instance_is_stateful(instance) && next->worker != NULL && next->epoch != crashed_epoch)
+    /* A direct pipeline gets an input queue only if it starts paused. */
+    if (!instance_has_feed(instance) && next->worker != NULL && next->epoch != crashed_epoch)
         instance_reassign(change, instance, NULL);
 }
 

@@ -46,7 +46,7 @@ static struct instance *add_replica(struct change *change, const struct instance
     rng_uuid(&ids, id);
     struct instance *instance = instance_new(change, first->group, first->pipeline, replica, id);
     instance->last_epoch = first->last_epoch;
-    instance->is_stateful = instance->has_run = true;
+    instance->has_feed = instance->has_run = true;
     instance->copies.primary.epoch = 1;
     restored_await_copies(change, instance, first->copies.restored_from);
     return instance;

@@ -1,4 +1,4 @@
-/* Chooses a standby worker for each stateful instance, and limits the number of concurrent initial syncs. */
+/* Chooses a standby worker for each instance with a feed, and limits the number of concurrent initial syncs. */
 #include "coordinator/control/plan/planner.h"
 
 /* Timeout for the initial sync, after which another worker is tried. It is enough for 512 MiB at 10 MB/s,

@@ -66,7 +66,7 @@ bool plan_dependencies_have_new_worker(const struct planner *p, const struct ins
 void plan_reshards(struct planner *p);
 
 /* ---- plan_standby.c ---- */
-/* Assigns standbys to stateful instances that lack one. */
+/* Assigns standbys to the instances that have a feed and no standby. */
 void plan_standbys(struct planner *p);
 
 /* ---- plan_unreachable.c ---- */

@@ -31,6 +31,7 @@
 #define U32(field) PLAIN(FIELD_U32, field)
 #define F64(field) PLAIN(FIELD_F64, field)
 #define BOOL(field) PLAIN(FIELD_BOOL, field)
+#define NAMED_BOOL(key, field) {key, FIELD_BOOL, offsetof(self, field), NULL, NULL},
 #define ENUM(type, field) {#field, FIELD_ENUM, offsetof(self, field), &type##_names, NULL},
 #define LIST(item, field) {#field, FIELD_LIST, offsetof(self, field), NULL, fields_##item},
 #include "coordinator/control/state/command.def"

@@ -255,8 +255,8 @@ bool copy_is_released(const struct control *c, const struct worker *worker, cons
     if (copy->is_changing) return false;
     bool is_own = c->cluster_id != NULL && text_is(text_of(copy->cluster_id), c->cluster_id);
     if (instance == NULL) return is_own;
-    /* An edit that was lost in a restore or a recovery may have made the pipeline stateful. */
-    if (copy->cluster_id != NULL && !is_own && !instance->is_stateful) return false;
+    /* An edit that was lost in a restore or a recovery may have given the pipeline a feed. */
+    if (copy->cluster_id != NULL && !is_own && !instance->has_feed) return false;
     const struct copies *copies = &instance->copies;
     /* A standby keeps its earlier copy in memory until the new one is confirmed. */
     if (copy_role_is(&copies->standby, worker->id))

@@ -188,7 +188,7 @@ static void add_standby(struct instance_health *health, const struct control *c,
     struct health_condition *missing = &health->conditions[CONDITION_STANDBY_MISSING];
     const char *reported = missing->is_present ? missing->cause : NULL; /* The primary reports why a sync fails. */
     missing->is_present = false;
-    if (!instance_is_stateful(instance) || !instance_is_processing(instance) || standby->is_in_sync) return;
+    if (!instance_has_feed(instance) || !instance_is_processing(instance) || standby->is_in_sync) return;
     if (!expects_standby(c, instance)) return;
     uint64_t since_ms = standby->since_ms > instance->since_ms ? standby->since_ms : instance->since_ms;
     uint64_t alone_ms = standby->lost_at_ms > instance->since_ms ? standby->lost_at_ms : instance->since_ms;

@@ -106,6 +106,6 @@ void standby_update_wanted(struct control *c, struct instance *instance)
     list_remove(&standby->wanted);
     if (instance_is_member(instance)) return;
     bool may_be_open = instance->status == INSTANCE_RUNNING || instance->status == INSTANCE_DEPLOYING;
-    if (!instance_is_stateful(instance) || !may_be_open || standby->is_in_sync) return;
+    if (!instance_has_feed(instance) || !may_be_open || standby->is_in_sync) return;
     list_insert_before(standby->worker != NULL ? c->standbys_wanted.next : &c->standbys_wanted, &standby->wanted);
 }

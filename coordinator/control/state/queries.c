@@ -50,9 +50,9 @@ bool update_is_postponed(const struct instance *instance)
 
 /* ---- Standbys ---- */
 
-bool instance_is_stateful(const struct instance *instance)
+bool instance_has_feed(const struct instance *instance)
 {
-    return instance->is_stateful || instance->has_state;
+    return instance->has_feed || instance->has_state;
 }
 
 bool instance_is_in_place(const struct instance *instance)
@@ -80,13 +80,13 @@ static bool is_open(const struct instance *instance)
 
 bool instance_wants_standby(const struct instance *instance)
 {
-    return instance_is_stateful(instance) && !instance_is_member(instance) && !instance->standby.is_in_sync &&
+    return instance_has_feed(instance) && !instance_is_member(instance) && !instance->standby.is_in_sync &&
            is_open(instance);
 }
 
 bool instance_can_replicate(const struct instance *instance)
 {
-    return instance_is_stateful(instance) && is_open(instance) && instance->target.worker == NULL &&
+    return instance_has_feed(instance) && is_open(instance) && instance->target.worker == NULL &&
            instance_is_in_place(instance) && copy_role_is(&instance->copies.primary, instance->current.worker->id);
 }
 
@@ -213,7 +213,7 @@ uint32_t control_standbys_pending(const struct control *c)
 
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance)
 {
-    if (!instance_is_stateful(instance) || instance->standby.worker != NULL) return NULL;
+    if (!instance_has_feed(instance) || instance->standby.worker != NULL) return NULL;
     if (!is_open(instance))
         return instance->current.is_running ? "an update is pending" : "the pipeline is not running";
     if (!has_another_worker(c, instance->current.worker, &(struct label_list){0})) return "only one worker";

@@ -70,7 +70,7 @@ const struct fields *scaling_policy_fields(void)
 
 const struct fields *member_fields(void)
 {
-    typedef struct member self;
+    typedef struct cluster_member self;
     static const struct field list[] = {
         U32_FIELD(node_id), TEXT_FIELD(address), TEXT_FIELD(raft_address), TEXT_FIELD(version), BOOL_FIELD(is_spare),
     };
@@ -317,7 +317,7 @@ const struct fields *instance_fields(void)
         TEXT_FIELD(last_worker),
         NAMED_FIELD("workers", FIELD_TEXTS, workers),
         COPIES_FIELDS,
-        BOOL_FIELD(is_stateful),
+        NAMED_FIELD("is_stateful", FIELD_BOOL, has_feed),
         TARGET_FIELDS,
         BOOL_FIELD(has_state),
         BOOL_FIELD(has_volatile_inputs),

@@ -87,14 +87,14 @@ struct migration *control_migration(const struct control *c, const char *id)
     return id == NULL ? NULL : map_get_cstr(&c->migrations, id);
 }
 
-const struct member *control_member_at(const struct control *c, const char *address)
+const struct cluster_member *control_member_at(const struct control *c, const char *address)
 {
     for (uint32_t i = 0; i < c->members_count; i++)
         if (text_equal(text_of(address), text_of(c->members[i].address))) return &c->members[i];
     return NULL;
 }
 
-const struct member *control_member(const struct control *c, uint32_t node_id)
+const struct cluster_member *control_member(const struct control *c, uint32_t node_id)
 {
     for (uint32_t i = 0; i < c->members_count; i++)
         if (c->members[i].node_id == node_id) return &c->members[i];

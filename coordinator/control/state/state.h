@@ -295,9 +295,9 @@ struct instance {
     char *last_worker; /* The latest current worker, or NULL. It attributes an unplaced instance to a worker's loss. */
     struct text_list workers; /* The ids of the latest workers that had an assignment, oldest first. */
     struct copies copies;
-    /* The pipeline has stateful operators. This is reported up front because no coordinator may be reachable when the
+    /* The pipeline has a feed. This is reported up front because no coordinator may be reachable when the
      * first input arrives. */
-    bool is_stateful;
+    bool has_feed;
     bool has_state; /* The operators hold state. */
     bool has_volatile_inputs; /* Some epoch has reported run_report.has_volatile_inputs. */
     uint64_t states_lost; /* Number of state resets. */
@@ -427,7 +427,7 @@ struct history_event {
     char *request_id; /* May be NULL. */
 };
 
-struct member {
+struct cluster_member {
     uint32_t node_id;
     char *address; /* API URL, such as "http://c1:9100". */
     char *raft_address; /* NULL if the member has no Raft port. */
@@ -474,7 +474,7 @@ struct control {
     struct map migrations; /* id -> struct migration, oldest first */
     uint32_t migrations_open;
     struct map removed_workers; /* id -> struct removed_worker. These incarnations may not rejoin. */
-    struct member members[LIMIT_RAFT_NODES_MAX]; /* sorted by node_id */
+    struct cluster_member members[LIMIT_RAFT_NODES_MAX]; /* sorted by node_id */
     uint32_t members_count;
     uint32_t members_removed; /* Bit n is set if node n was removed and not added again. */
     struct scaling_policy scaling;
@@ -510,8 +510,8 @@ struct group *control_group(const struct control *c, const char *id_or_name);
 struct instance *control_instance(const struct control *c, const char *pipeline_id);
 struct instance *group_instance(const struct group *group, const char *name);
 struct migration *control_migration(const struct control *c, const char *id);
-const struct member *control_member(const struct control *c, uint32_t node_id);
-const struct member *control_member_at(const struct control *c, const char *address);
+const struct cluster_member *control_member(const struct control *c, uint32_t node_id);
+const struct cluster_member *control_member_at(const struct control *c, const char *address);
 const struct removed_worker *control_removed_worker(const struct control *c, const char *id);
 /* Returns the history event at position `at`, where 0 is the oldest. */
 const struct history_event *control_history(const struct control *c, uint32_t at);
@@ -656,11 +656,12 @@ bool instance_defers_move(const struct instance *instance);
 bool instance_standby_is_outdated(const struct instance *instance);
 /* Returns the epoch by which the primary knows its standby, or 0. A renewal changes standby.epoch, but not this one. */
 uint64_t instance_standby_link(const struct instance *instance);
-/* True if the instance is stateful and therefore needs a standby. */
-bool instance_is_stateful(const struct instance *instance);
-/* True if a stateful instance lacks an in-sync standby and could replicate to one, even while it is disconnected. */
+/* True if the instance has a feed and therefore needs a standby. */
+bool instance_has_feed(const struct instance *instance);
+/* True if an instance with a feed lacks an in-sync standby and could replicate to one, even while it is disconnected.
+ */
 bool instance_wants_standby(const struct instance *instance);
-/* Returns the reason why a stateful instance has no standby. Returns NULL if it has one or needs none. */
+/* Returns the reason why an instance with a feed has no standby. Returns NULL if it has one or needs none. */
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance);
 /* Counts the instances that lack an in-sync standby although another ready worker matches their selector. */
 uint32_t control_standbys_pending(const struct control *c);
@@ -688,7 +689,7 @@ bool handover_is_stop_requested(const struct instance *instance);
 bool handover_can_reverse(const struct instance *instance);
 /* True if the current worker is running some version of the instance, according to its reports. */
 bool instance_is_running(const struct instance *instance);
-/* True if the instance is running, or is stateful and consumes inputs while a sink fails. */
+/* True if the instance is running, or has a feed and consumes inputs while a sink fails. */
 bool instance_is_processing(const struct instance *instance);
 /* True if the instance would be running, except that a sink is not connected and its outputs are queued. False during
  * the first deployment, where such a sink is probably misconfigured, and during a rollout. */

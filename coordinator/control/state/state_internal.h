@@ -15,7 +15,7 @@ void connector_free(struct connector *connector);
 void uses_free(struct text_list *connectors, uint32_t count);
 void group_free(struct group *group);
 void instance_rename(struct instance *instance); /* Recomputes the name after a spec change. */
-/* Updates the instance's membership in control.standbys_wanted. Call after a change to its status, statefulness or
+/* Updates the instance's membership in control.standbys_wanted. Call after a change to its status, has_feed or
  * standby. */
 void standby_update_wanted(struct control *c, struct instance *instance);
 

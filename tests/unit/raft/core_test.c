@@ -34,7 +34,7 @@ static void store_vote(void *self, raft_term term, raft_id vote)
     ((struct rig *)self)->stored_vote = vote;
 }
 
-static void append(void *self, struct log_position before, const struct raft_entry *entries UNUSED, unsigned count)
+static void append(void *self, struct entry_position before, const struct raft_entry *entries UNUSED, unsigned count)
 {
     struct rig *rig = self;
     INVARIANT(rig->writes_count < ARRAY_COUNT(rig->writes));
@@ -87,7 +87,7 @@ static void add_entries(struct log_content *log, const char *script)
     }
 }
 
-static struct rig *rig_open(struct log_loaded loaded, const char *script, struct log_position acknowledged)
+static struct rig *rig_open(struct log_loaded loaded, const char *script, struct entry_position acknowledged)
 {
     struct rig *rig = mem_zalloc(sizeof *rig);
     struct core_options options = {.id = 1,
@@ -104,7 +104,7 @@ static struct rig *rig_open(struct log_loaded loaded, const char *script, struct
 
 static struct rig *rig_new(raft_term term, const char *script)
 {
-    return rig_open((struct log_loaded){.term = term}, script, (struct log_position){0});
+    return rig_open((struct log_loaded){.term = term}, script, (struct entry_position){0});
 }
 
 static void rig_free(struct rig *rig)
@@ -281,7 +281,7 @@ TEST(node_with_the_longer_log_is_elected_by_a_voter_with_a_higher_term)
     for (raft_term voter_term = 2; voter_term <= 6; voter_term++) {
         struct rig *candidate = rig_new(2, "1:vvv 2");
         struct rig *voter =
-            rig_open((struct log_loaded){.term = voter_term, .vote = 1}, "1:vvv", (struct log_position){0});
+            rig_open((struct log_loaded){.term = voter_term, .vote = 1}, "1:vvv", (struct entry_position){0});
         for (int round = 0; round < 3 && candidate->core.state != RAFT_LEADER; round++) {
             core_campaign(&candidate->core);
             for (int phase = 0; phase < 2 && candidate->core.state == RAFT_CANDIDATE; phase++) {
@@ -376,7 +376,7 @@ TEST(late_pre_vote_does_not_raise_the_term_of_a_follower)
 
 TEST(node_that_lost_entries_takes_no_part_in_elections_until_it_has_them_again)
 {
-    struct rig *rig = rig_open((struct log_loaded){.term = 2}, "1:vvv 2", (struct log_position){2, 3});
+    struct rig *rig = rig_open((struct log_loaded){.term = 2}, "1:vvv 2", (struct entry_position){2, 3});
     CHECK(!grants(rig, 3, 3, true) && !grants(rig, 3, 3, false));
     receive_entries(rig, 2, 2, 2, 1, "");
     receive_timeout_now(rig);
@@ -396,7 +396,7 @@ TEST(sole_voter_that_lost_entries_waits_for_the_members_that_they_added)
 {
     struct raft_snapshot *snapshot =
         snapshot_files_new((struct raft_snapshot_metadata){1, 1, members_of("v"), 1}, (struct raft_buffer){0});
-    struct log_position lost = {1, 2};
+    struct entry_position lost = {1, 2};
     struct rig *rigs[] = {
         rig_open((struct log_loaded){.term = 1}, "1:v", lost),
         rig_open((struct log_loaded){.term = 1, .snapshot = snapshot, .log.before = {1, 1}}, "", lost)};

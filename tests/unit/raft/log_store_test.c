@@ -59,9 +59,9 @@ static bool append(struct session *s, uint64_t index, uint64_t term, unsigned co
         size_t length = payload_of(payloads[i], term, index + i);
         entries[i] = (struct raft_entry){.term = term, .type = RAFT_COMMAND, .buf = {payloads[i], length}};
     }
-    struct log_position last = {term, index + count - 1};
+    struct entry_position last = {term, index + count - 1};
     s->pending = index;
-    log_files_add(&s->store.log, (struct log_position){s->model.terms[index - 1], index - 1}, entries, count);
+    log_files_add(&s->store.log, (struct entry_position){s->model.terms[index - 1], index - 1}, entries, count);
     bool is_good = log_files_flush(&s->store.log, &why) == 0 && vote_file_raise_mark(&s->store.vote, last, &why) == 0;
     text_builder_free(&why);
     if (!is_good) return false;
@@ -83,8 +83,8 @@ static bool take_snapshot(struct session *s, uint64_t index, bool replaces_log)
     if (rc == 0) s->model.snapshot = index;
     if (rc == 0) rc = snapshot_files_prune(&s->disk.disk, replaces_log ? 1 : 2, &oldest, &why);
     if (replaces_log) {
-        if (rc == 0) rc = log_files_reset(&s->store.log, (struct log_position){term, index}, &why);
-        if (rc == 0) rc = vote_file_raise_mark(&s->store.vote, (struct log_position){term, index}, &why);
+        if (rc == 0) rc = log_files_reset(&s->store.log, (struct entry_position){term, index}, &why);
+        if (rc == 0) rc = vote_file_raise_mark(&s->store.vote, (struct entry_position){term, index}, &why);
     } else if (rc == 0) {
         rc = log_files_drop(&s->store.log, oldest, &why);
     }
@@ -321,7 +321,7 @@ TEST(store_overwritten_with_an_older_live_copy_is_rejected)
         votes.is_mark_synced = true;
         fake_disk_copy(older, disk);
         if (change == 1) CHECK_INT(vote_file_set(&votes, 2, 3, &why), 0);
-        if (change == 2) CHECK_INT(vote_file_raise_mark(&votes, (struct log_position){1, 1}, &why), 0);
+        if (change == 2) CHECK_INT(vote_file_raise_mark(&votes, (struct entry_position){1, 1}, &why), 0);
         vote_file_close(&votes);
         const struct fake_file *from;
         for (unsigned n = 0; (from = fake_disk_find(older, "", n)) != NULL; n++) {
@@ -371,7 +371,7 @@ TEST(a_smaller_segment_is_used_if_the_disk_is_nearly_full)
     write_to_fake = disk.disk.write;
     disk.disk.write = write_to_small_disk;
     log_files_init(&files, &disk.disk, NODE, 1);
-    log_files_add(&files, (struct log_position){0}, &(struct raft_entry){.term = 1, .type = RAFT_COMMAND}, 1);
+    log_files_add(&files, (struct entry_position){0}, &(struct raft_entry){.term = 1, .type = RAFT_COMMAND}, 1);
     CHECK(log_files_flush(&files, &why) == 0 && why.length == 0);
     log_files_free(&files);
     fake_disk_free(&disk);

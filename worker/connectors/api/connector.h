@@ -101,10 +101,10 @@ struct connection_events {
     void (*on_message)(void *self, const struct connection_message *message);
     void (*on_lookahead)(void *self, struct bytes payload); /* See connection.lookahead. */
     void (*on_batch_end)(void *self); /* Called after the last on_message of a batch. */
-    /* Stateful pipelines only. The broker has read the acknowledgements of all inputs except the newest
+    /* Only for pipelines with a feed. The broker has read the acknowledgements of all inputs except the newest
      * `unconfirmed_count`, so the older inputs will not be redelivered. */
     void (*on_acks_confirmed)(void *self, uint64_t unconfirmed_count);
-    /* Replaces the progress with `saved`, in the format of progress_ops.save. A stateful pipeline requires can_take
+    /* Replaces the progress with `saved`, in the format of progress_ops.save. A pipeline with a feed requires can_take
      * before and on_batch_end afterwards. */
     void (*on_progress)(void *self, struct bytes saved);
     /* Logs only. Precedes each batch, and is called about once per second without inputs. Like on_message, it requires
@@ -136,7 +136,7 @@ struct connection_stats { /* Written by the connection. Any thread may read. */
     _Atomic uint64_t messages_dropped;
     _Atomic uint64_t inflight_messages;
     _Atomic uint64_t window_exceeded; /* Inputs that the broker sent in excess of the client's Receive Maximum. */
-    /* Redeliveries to a stateful pipeline that arrived after newer inputs. */
+    /* Redeliveries to a pipeline with a feed that arrived after newer inputs. */
     _Atomic uint64_t late_redeliveries;
     _Atomic uint64_t outputs_expired; /* Outputs that were skipped at their expires_at_ms. They count as settled. */
     _Atomic uint64_t lag_records; /* Records of a log that the pipeline has not processed yet. */
@@ -162,13 +162,13 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     const char *readers; /* See source_session.readers. */
     bool awaits_predecessors; /* See RUN_RESHARD_WAITING. */
     uint64_t epoch;
-    bool is_stateful; /* The pipeline skips redelivered inputs, so the connection must resend their outputs. */
+    bool has_feed; /* The pipeline skips redelivered inputs, so the connection must resend their outputs. */
     bool has_shared_filter; /* The broker divides the messages of a filter among several clients. */
     bool saves_outputs; /* Undelivered outputs are part of a state that outlives the process. */
     bool has_dead_letters; /* An output that the peer refuses becomes a dead letter. */
     bool has_batching_sink; /* A sink of the program has CONNECTOR_BATCHES. */
     bool has_at_least_once_sink; /* An at-least-once `.to` publishes on this connection. */
-    bool has_exactly_once_sink; /* An exactly-once `.to` publishes on this connection. Implies is_stateful. */
+    bool has_exactly_once_sink; /* An exactly-once `.to` publishes on this connection. Implies has_feed. */
     struct connection_stats *stats;
     const struct connection_events *events;
     void *self; /* First argument of every callback. */

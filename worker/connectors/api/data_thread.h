@@ -1,6 +1,6 @@
 /* A data thread runs one libuv loop. Other threads communicate with it only through its mailbox.
  *
- * The thread also limits concurrent connection attempts. Brokers have a short listen backlog, so a thousand
+ * The thread also limits concurrent connection attempts. Brokers have a short accept queue, so a thousand
  * simultaneous attempts would take longer than queued ones. */
 #pragma once
 
@@ -19,7 +19,7 @@ struct thread_task { /* A message between threads. The receiving loop calls `run
 /* The on_item callback for mailboxes that carry a struct thread_task. */
 void thread_task_run(void *self, struct mailbox_item *item);
 
-#define DATA_THREAD_CONNECTS_MAX 16u /* Keeps several workers together below a typical listen backlog of 100. */
+#define DATA_THREAD_CONNECTS_MAX 16u /* Keeps several workers together below a typical accept queue of 100. */
 
 #define SYNC_SLOW_MS 1000u /* Health reports a batch of syncs that takes this long. */
 #define SYNC_SLOW_HOLD_MS 10000u

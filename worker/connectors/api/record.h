@@ -36,7 +36,7 @@ struct connection_message { /* Valid only during the callback. */
     struct text headers; /* See struct metadata. Empty unless connection_options.needs_headers is set. */
 };
 
-/* Identifies an output of a stateful pipeline to its receivers. An output keeps its identity when it is sent again. */
+/* Identifies an output to its receivers, even when it is sent again. Only pipelines with a feed have identities. */
 struct output_id {
     uint64_t series; /* A random number. See runner_start_series. */
     uint64_t count; /* Starts at 1 in each series. 0 if the output has no identity. */

@@ -7,8 +7,8 @@
 struct connection;
 struct progress;
 
-/* Tracks which inputs the state of a stateful pipeline contains. These functions must be deterministic and do no I/O,
- * because they also run on the standby and in a forked snapshot writer. */
+/* Tracks which inputs the state of a pipeline with a feed contains. These functions must be deterministic and do no
+ * I/O, because they also run on the standby and in a forked snapshot writer. */
 struct progress_ops {
     struct progress *(*create)(void);
     /* Records an input. Returns false for a redelivery that the state already contains. */
@@ -37,7 +37,7 @@ struct source_ops {
     void (*resume)(struct connection *connection); /* Call when can_take is true again. */
     /* True if inputs wait for can_take, or if the peer must wait for acknowledgements. Called once per health
      * check. May be NULL. */
-    bool (*has_backlog)(struct connection *connection);
+    bool (*has_lag)(struct connection *connection);
     /* Starts a round trip to the peer. on_quiet follows if the response arrives before any input. Returns false and
      * sends nothing while an input is unacknowledged or an earlier ping is unanswered. */
     bool (*ping)(struct connection *connection);

@@ -33,7 +33,7 @@ static const struct kafka_setting settings[] = {
     {0},
 };
 
-struct feed {
+struct partition_consumer {
     rd_kafka_topic_t *topic;
     rd_kafka_queue_t *queue;
     int32_t partition;
@@ -46,23 +46,23 @@ struct kafka_fetcher {
     struct arena arena; /* Holds the headers and encoded keys of one batch. */
     struct text_builder encoded;
     uint32_t count;
-    struct feed feeds[];
+    struct partition_consumer consumers[];
 };
 
-static rd_kafka_resp_err_t start_feed(struct kafka_fetcher *fetcher, const struct log_partition *partition,
-                                      uint64_t offset)
+static rd_kafka_resp_err_t start_consumer(struct kafka_fetcher *fetcher, const struct log_partition *partition,
+                                          uint64_t offset)
 {
     static const eventfd_t increment = 1;
-    struct feed feed = {.topic = rd.rd_kafka_topic_new(fetcher->handle, partition->filter, NULL),
-                        .partition = (int32_t)partition->number};
-    if (feed.topic == NULL) return rd.rd_kafka_last_error();
-    if (rd.rd_kafka_consume_start(feed.topic, feed.partition, (int64_t)offset) != 0) {
-        rd.rd_kafka_topic_destroy(feed.topic);
+    struct partition_consumer consumer = {.topic = rd.rd_kafka_topic_new(fetcher->handle, partition->filter, NULL),
+                                          .partition = (int32_t)partition->number};
+    if (consumer.topic == NULL) return rd.rd_kafka_last_error();
+    if (rd.rd_kafka_consume_start(consumer.topic, consumer.partition, (int64_t)offset) != 0) {
+        rd.rd_kafka_topic_destroy(consumer.topic);
         return rd.rd_kafka_last_error();
     }
-    feed.queue = rd.rd_kafka_queue_get_partition(fetcher->handle, partition->filter, feed.partition);
-    rd.rd_kafka_queue_io_event_enable(feed.queue, fetcher->event_fd, &increment, sizeof increment);
-    fetcher->feeds[fetcher->count++] = feed;
+    consumer.queue = rd.rd_kafka_queue_get_partition(fetcher->handle, partition->filter, consumer.partition);
+    rd.rd_kafka_queue_io_event_enable(consumer.queue, fetcher->event_fd, &increment, sizeof increment);
+    fetcher->consumers[fetcher->count++] = consumer;
     return 0;
 }
 
@@ -71,7 +71,7 @@ bool kafka_fetcher_start(struct log_client *client, struct log_partitions partit
 {
     struct kafka *kafka = client->handle;
     struct kafka_fetcher *fetcher = kafka->fetcher =
-        mem_zalloc(sizeof *fetcher + partitions.count * sizeof(struct feed));
+        mem_zalloc(sizeof *fetcher + partitions.count * sizeof(struct partition_consumer));
     fetcher->event_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     if (fetcher->event_fd < 0)
         return log_fail(client, CONNECTION_BUSY, "%s; raise the limit of open files", uv_strerror(-errno));
@@ -79,27 +79,28 @@ bool kafka_fetcher_start(struct log_client *client, struct log_partitions partit
     if (fetcher->handle == NULL) return false;
     for (const struct log_partition *p = partitions.items; p < partitions.items + partitions.count; p++) {
         uint64_t offset = p->next - (p->fingerprint.next == 0 && p->next > p->first);
-        if (!kafka_check(kafka, start_feed(fetcher, p, offset), p->filter)) return false;
+        if (!kafka_check(kafka, start_consumer(fetcher, p, offset), p->filter)) return false;
     }
     return kafka_reach_broker(kafka, fetcher->handle);
 }
 
 /* A queued message refers to its partition. librdkafka does not purge the queue of a partition that no longer exists,
  * so destroying the handle would block forever. */
-static void discard_messages(const struct feed *feed)
+static void discard_messages(const struct partition_consumer *consumer)
 {
-    for (rd_kafka_event_t *event; (event = rd.rd_kafka_queue_poll(feed->queue, 0)) != NULL;)
+    for (rd_kafka_event_t *event; (event = rd.rd_kafka_queue_poll(consumer->queue, 0)) != NULL;)
         rd.rd_kafka_event_destroy(event);
 }
 
 void kafka_fetcher_free(struct kafka_fetcher *fetcher)
 {
     if (fetcher == NULL) return;
-    for (const struct feed *feed = fetcher->feeds; feed < fetcher->feeds + fetcher->count; feed++) {
-        rd.rd_kafka_consume_stop(feed->topic, feed->partition);
-        discard_messages(feed);
-        rd.rd_kafka_queue_destroy(feed->queue);
-        rd.rd_kafka_topic_destroy(feed->topic);
+    for (const struct partition_consumer *consumer = fetcher->consumers; consumer < fetcher->consumers + fetcher->count;
+         consumer++) {
+        rd.rd_kafka_consume_stop(consumer->topic, consumer->partition);
+        discard_messages(consumer);
+        rd.rd_kafka_queue_destroy(consumer->queue);
+        rd.rd_kafka_topic_destroy(consumer->topic);
     }
     if (fetcher->handle != NULL) rd.rd_kafka_destroy_flags(fetcher->handle, 0);
     if (fetcher->event_fd >= 0) close(fetcher->event_fd);
@@ -163,35 +164,35 @@ static rd_kafka_resp_err_t add_message(const struct kafka *kafka, struct log_par
 
 /* After a queue has filled up, librdkafka 2.0 sleeps for a second even if the queue is drained. Any request to the
  * partition's leader ends that sleep. The response is discarded. */
-static void wake_broker_thread(const struct kafka_fetcher *fetcher, struct feed *feed)
+static void wake_broker_thread(const struct kafka_fetcher *fetcher, struct partition_consumer *consumer)
 {
     rd_kafka_topic_partition_list_t *list = rd.rd_kafka_topic_partition_list_new(1);
-    rd.rd_kafka_topic_partition_list_add(list, rd.rd_kafka_topic_name(feed->topic), feed->partition)->offset =
+    rd.rd_kafka_topic_partition_list_add(list, rd.rd_kafka_topic_name(consumer->topic), consumer->partition)->offset =
         RD_KAFKA_OFFSET_END;
     rd.rd_kafka_offsets_for_times(fetcher->handle, list, 0);
     rd.rd_kafka_topic_partition_list_destroy(list);
-    feed->taken_bytes = feed->taken_messages = 0;
+    consumer->taken_bytes = consumer->taken_messages = 0;
 }
 
-static bool is_ready(const struct feed *feed, const struct log_partition *partition)
+static bool is_ready(const struct partition_consumer *consumer, const struct log_partition *partition)
 {
-    return !partition->is_full && rd.rd_kafka_queue_length(feed->queue) > 0;
+    return !partition->is_full && rd.rd_kafka_queue_length(consumer->queue) > 0;
 }
 
-static bool take_batch(struct kafka *kafka, struct feed *feed, struct log_partition *partition)
+static bool take_batch(struct kafka *kafka, struct partition_consumer *consumer, struct log_partition *partition)
 {
     rd_kafka_message_t *messages[BATCH_MESSAGES_MAX];
     rd_kafka_resp_err_t error = 0;
-    ssize_t count = rd.rd_kafka_consume_batch_queue(feed->queue, 0, messages, BATCH_MESSAGES_MAX);
+    ssize_t count = rd.rd_kafka_consume_batch_queue(consumer->queue, 0, messages, BATCH_MESSAGES_MAX);
     for (ssize_t i = 0; i < count; i++) {
         if (error == 0) error = add_message(kafka, partition, messages[i]);
-        feed->taken_bytes += messages[i]->len;
-        feed->taken_messages++;
+        consumer->taken_bytes += messages[i]->len;
+        consumer->taken_messages++;
         rd.rd_kafka_message_destroy(messages[i]);
     }
     arena_free(&kafka->fetcher->arena);
-    if (feed->taken_bytes >= WAKE_BYTES || feed->taken_messages >= WAKE_MESSAGES)
-        wake_broker_thread(kafka->fetcher, feed);
+    if (consumer->taken_bytes >= WAKE_BYTES || consumer->taken_messages >= WAKE_MESSAGES)
+        wake_broker_thread(kafka->fetcher, consumer);
     return error == 0 || kafka_check(kafka, error, partition->filter);
 }
 
@@ -200,7 +201,7 @@ static void wait_for_message(const struct kafka_fetcher *fetcher, struct log_par
     eventfd_t ignored;
     (void)eventfd_read(fetcher->event_fd, &ignored);
     for (uint32_t i = 0; i < partitions.count; i++)
-        if (is_ready(&fetcher->feeds[i], &partitions.items[i])) return;
+        if (is_ready(&fetcher->consumers[i], &partitions.items[i])) return;
     (void)poll(&(struct pollfd){.fd = fetcher->event_fd, .events = POLLIN}, 1, (int)wait_ms);
 }
 
@@ -210,15 +211,16 @@ bool kafka_fetcher_fetch(struct log_client *client, struct log_partitions partit
     struct kafka_fetcher *fetcher = kafka->fetcher;
     wait_for_message(fetcher, partitions, wait_ms);
     for (uint32_t i = 0; i < partitions.count; i++)
-        while (is_ready(&fetcher->feeds[i], &partitions.items[i]))
-            if (!take_batch(kafka, &fetcher->feeds[i], &partitions.items[i])) return false;
+        while (is_ready(&fetcher->consumers[i], &partitions.items[i]))
+            if (!take_batch(kafka, &fetcher->consumers[i], &partitions.items[i])) return false;
     return kafka_check_link(kafka, fetcher->handle);
 }
 
-static bool read_fingerprint(struct kafka *kafka, const struct feed *feed, struct log_partition *partition)
+static bool read_fingerprint(struct kafka *kafka, const struct partition_consumer *consumer,
+                             struct log_partition *partition)
 {
     rd_kafka_message_t *message;
-    if (rd.rd_kafka_consume_batch_queue(feed->queue, (int)kafka->client->timeout_ms, &message, 1) != 1)
+    if (rd.rd_kafka_consume_batch_queue(consumer->queue, (int)kafka->client->timeout_ms, &message, 1) != 1)
         return kafka_check(kafka, RD_KAFKA_RESP_ERR__TIMED_OUT, partition->filter);
     rd_kafka_resp_err_t error = message->err;
     partition->fingerprint = error == 0 ? fingerprint_of(message) : (struct log_fingerprint){0};
@@ -231,7 +233,7 @@ bool kafka_fetcher_fingerprint(struct log_client *client, struct log_partitions 
     struct kafka *kafka = client->handle;
     bool is_ok = kafka_fetcher_start(client, partitions);
     for (uint32_t i = 0; is_ok && i < partitions.count; i++)
-        is_ok = read_fingerprint(kafka, &kafka->fetcher->feeds[i], &partitions.items[i]);
+        is_ok = read_fingerprint(kafka, &kafka->fetcher->consumers[i], &partitions.items[i]);
     kafka_fetcher_free(kafka->fetcher);
     kafka->fetcher = NULL;
     return is_ok;

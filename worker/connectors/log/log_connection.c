@@ -213,7 +213,7 @@ static void report_seek(const struct connection *connection, const struct log_re
                                                                   seek->loss.data, RETENTION_FIX});
     bool splits_state = false;
     for (uint32_t i = 0; i < reader->request.session.filters_count; i++)
-        splits_state |= connection->options.is_stateful && reader->request.session.filters[i].shards > 1;
+        splits_state |= connection->options.has_feed && reader->request.session.filters[i].shards > 1;
     if (reader->is_started && splits_state && seek->change.length > 0)
         connection_report(
             connection, (struct connection_problem){.type = CONDITION_PARTITIONS_CHANGED, .cause = seek->change.data});
@@ -237,7 +237,7 @@ static void report_removals(const struct connection *connection, struct log_part
  * reader, so only a record that is read again proves that the state is outdated. */
 static void report_repeats(const struct connection *connection, struct log_partitions partitions)
 {
-    bool should_report = connection->options.is_stateful && !connection->is_state_reset;
+    bool should_report = connection->options.has_feed && !connection->is_state_reset;
     for (struct log_partition *p = partitions.items; p < partitions.items + partitions.count; p++) {
         if (!p->repeat.is_found || p->processed == 0) continue;
         OWNED(text_builder) cause = {0};
@@ -324,10 +324,10 @@ static void pass_saved_positions(struct log *log)
 {
     const struct connection_options *owner = &log->queue.base.options;
     log_positions_assign(&log->reader->request.saved,
-                         owner->is_stateful ? log_positions_of(owner->progress) : &log->inputs.acked);
+                         owner->has_feed ? log_positions_of(owner->progress) : &log->inputs.acked);
 }
 
-/* The records of a removed filter stay in the log, so there is no backlog to drain. A new connection commits the
+/* The records of a removed filter stay in the log, so there is nothing to drain. A new connection commits the
  * positions that the previous connection could not. */
 static void unsubscribe(struct log *log)
 {
@@ -379,7 +379,7 @@ static void resume(struct connection *connection)
     sink_queue_wake(&log_of(connection)->queue);
 }
 
-static bool has_backlog(struct connection *connection)
+static bool has_lag(struct connection *connection)
 {
     const struct log *log = log_of(connection);
     return log->source == SOURCE_READING && (log->inputs.batch.count > 0 || log->reader_lag >= LOG_INFLIGHT_MAX);
@@ -402,7 +402,7 @@ static void drain(struct connection *connection)
 const struct source_ops log_source_ops = {.subscribe = subscribe,
                                           .ack = ack,
                                           .resume = resume,
-                                          .has_backlog = has_backlog,
+                                          .has_lag = has_lag,
                                           .ping = ping,
                                           .drain = drain,
                                           .load = log_load,

@@ -67,7 +67,7 @@ struct log_partition {
     uint32_t number;
     uint64_t identity; /* Changes when the log is deleted and created again. Always 0 if the server cannot tell. */
     uint64_t first, end; /* The oldest retained offset, and the offset after the newest readable one. */
-    uint64_t previous_end; /* `end` at the check before the last one. A reader that is below it has a backlog. */
+    uint64_t previous_end; /* `end` at the check before the last one. A reader that is below it lags. */
     /* The offset to read next. log_partition_add advances it. The driver must advance it past trailing offsets that
      * hold no record for this reader, because other partitions wait while it is below `end`. */
     uint64_t next;

@@ -53,7 +53,7 @@ static void describe_partitions(struct log_inputs *inputs, const struct log_read
         const struct log_partition *partition = &reader->seek.partitions.items[i];
         struct partition_status item = {.topic_hash = text_hash(BYTES_HASH_SEED, text_of(partition->filter)),
                                         .number = partition->number,
-                                        .has_backlog = inputs->taken.items[i].mark.next < partition->previous_end};
+                                        .has_lag = inputs->taken.items[i].mark.next < partition->previous_end};
         bytes_buffer_append(&inputs->partitions, &item, sizeof item);
     }
     if (inputs->checked_ms != 0) inputs->observed_ms += reader->checked_ms - inputs->checked_ms;
@@ -112,8 +112,8 @@ static void finish_batch(struct log_inputs *inputs, const struct connection_opti
     inputs->is_announced = true;
     inputs->is_pending = false;
     if (!has_changed) return;
-    /* A stateless pipeline stores no positions, because a later stateful version would resume at outdated ones. */
-    if (owner->is_stateful) log_positions_save(&inputs->taken, &saved);
+    /* A direct pipeline stores no positions, because a later version with a feed would resume at outdated ones. */
+    if (owner->has_feed) log_positions_save(&inputs->taken, &saved);
     owner->events->on_progress(owner->self, bytes_buffer_view(&saved));
 }
 

@@ -41,7 +41,8 @@ static void on_batch(void *self, const char *error)
         loader->request.on_message(loader->request.self, &message);
     }
     if (loader->until_ms == 0) loader->until_ms = clock_monotonic_ms() + loader->request.live_ms;
-    bool is_done = loader->request.live_ms > 0 ? clock_monotonic_ms() >= loader->until_ms : reader->has_read_backlog;
+    bool is_done =
+        loader->request.live_ms > 0 ? clock_monotonic_ms() >= loader->until_ms : reader->has_read_initial_records;
     if (error != NULL || is_done) finish(&loader->base, error);
     if (loader->reader != NULL) job_thread_run(&reader->job.thread);
 }

@@ -12,7 +12,7 @@
 #define COUNT_MS 5000u /* The interval of checks for new partitions. */
 /* The interval of checks for a successor while there is nothing to commit. */
 #define VERIFY_MS (LOG_CHECK_MS * 3 / 2)
-#define LIVE_MS 200 /* A record that is older on arrival belongs to a backlog. */
+#define LIVE_MS 200 /* A record that is older on arrival indicates lag. */
 #define BUFFER_BYTES (512u << 10) /* Per partition. */
 
 struct record_head {
@@ -137,8 +137,8 @@ void log_partition_follow_first(struct log_partition *partition, uint64_t first)
 
 /* ---- Checks. A failed check reconnects, and the next seek reports the problem. ---- */
 
-/* In a backlog, retention may have overtaken the reader, and an empty partition may only seem to be caught up. */
-static bool backlog_needs_check(const struct log_reader *reader)
+/* Retention may have overtaken a lagging reader, and an empty partition may only seem to be caught up. */
+static bool lag_needs_check(const struct log_reader *reader)
 {
     int64_t live_ms = (int64_t)clock_wall_ms() - LIVE_MS;
     for (uint32_t i = 0; i < reader->seek.partitions.count; i++) {
@@ -216,7 +216,7 @@ static void merge(struct log_reader *reader)
         struct bytes record = take_record(from);
         bytes_buffer_append(&reader->batch.records, record.data, record.length);
     }
-    reader->has_read_backlog = true;
+    reader->has_read_initial_records = true;
     for (uint32_t i = 0; i < reader->seek.partitions.count; i++) {
         struct log_partition *partition = &reader->seek.partitions.items[i];
         struct log_buffer *buffer = partition->buffer;
@@ -227,7 +227,7 @@ static void merge(struct log_reader *reader)
         uint64_t next = buffer->waiting.count > 0 ? peek(&buffer->waiting).offset : partition->next;
         reader->seek.positions.items[i].mark.next = next;
         reader->seek.positions.items[i].fingerprint = partition->fingerprint;
-        reader->has_read_backlog &= next >= buffer->initial_end;
+        reader->has_read_initial_records &= next >= buffer->initial_end;
         buffer->follows_first &= next < buffer->initial_end;
     }
 }
@@ -347,7 +347,7 @@ static bool step(struct log_reader *reader)
     if (!reader->should_fetch) return !reader->should_check || check(reader);
     if (!client->driver->fetch(client, partitions, FETCH_WAIT_MS)) return false;
     bool is_due = reader->should_check || clock_monotonic_ms() - reader->checked_ms >= LOG_CHECK_MS;
-    if ((is_due || backlog_needs_check(reader)) && !check(reader)) return false;
+    if ((is_due || lag_needs_check(reader)) && !check(reader)) return false;
     merge(reader);
     return true;
 }

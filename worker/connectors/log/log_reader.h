@@ -33,7 +33,7 @@ struct log_reader {
     struct log_seek seek; /* Its positions are those after `batch`. */
     struct log_batch batch;
     uint64_t lag_records; /* Excludes `batch`. */
-    bool has_read_backlog; /* All records that existed at the start were put into batches. */
+    bool has_read_initial_records; /* All records that existed at the start were put into batches. */
     uint64_t checked_ms; /* The monotonic time at which the ends of the partitions were last queried, or 0. */
     /* The remaining fields are private. */
     struct log_buffer *buffers;

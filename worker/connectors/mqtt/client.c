@@ -20,8 +20,8 @@
 
 /* The default `inflight` if acknowledgements wait for a commit, for a batch or for the responses to outputs. */
 #define INFLIGHT_WIDE 1024u
-/* The default `inflight` of a stateful pipeline. A broker drops messages when its queue is full, and messages in flight
- * do not count towards that queue. Half of the packet ids remain for queued messages. */
+/* The default `inflight` of a pipeline with a feed. A broker drops messages when its queue is full, and messages in
+ * flight do not count towards that queue. Half of the packet ids remain for queued messages. */
 #define INFLIGHT_BURST 32768u
 #define LIVENESS_TIMEOUT_MS 500u /* Response timeout after other connections to the same broker have timed out. */
 #define DELETE_SESSION_TIMEOUT_MS 2000u /* Timeout of the extra connection that deletes an MQTT 3.1.1 session. */
@@ -369,7 +369,7 @@ static void client_flush(struct connection *connection)
     if (c->link == NULL) return;
     if (UNLIKELY(stale_filters_has_request(&c->stale))) client_remove_stale_filters(c);
     client_send_waiting(c);
-    if (c->base.options.is_stateful) client_request_confirmation(c);
+    if (c->base.options.has_feed) client_request_confirmation(c);
     if (c->outputs.written != c->outputs.pinged && client_is_up(c) &&
         publish_limits_needs_ping(&c->publish_limits, client_now_ms(c)))
         client_ping(c);
@@ -400,7 +400,7 @@ static void client_drop_link(struct mqtt_client *c)
     c->subscriptions.requests = c->subscriptions.subscribe_id = c->subscriptions.unsubscribe_id = 0;
     c->liveness.is_last_check = false;
     c->liveness.pings = c->liveness.blocked_pings = 0;
-    c->outputs.deferred_response = (struct client_response){0};
+    c->outputs.deferred_response = (struct publish_response){0};
     c->drain = (struct client_drain){0};
     c->confirmation = (struct client_confirmation){0};
     c->quiet_check = (struct client_quiet_check){0};
@@ -737,7 +737,7 @@ static void client_connect(struct connection *connection)
  * has found QoS 2, which RabbitMQ lacks. Moquette loses the messages that it sends to the evicting connection. */
 bool client_evict(struct mqtt_client *c)
 {
-    if (!c->base.options.is_stateful || !c->mqtt.is_v5 || c->is_v5 || c->eviction.phase == EVICTION_DONE) return false;
+    if (!c->base.options.has_feed || !c->mqtt.is_v5 || c->is_v5 || c->eviction.phase == EVICTION_DONE) return false;
     if ((c->base.probed_traits & (BROKER_VERIFIED | BROKER_NO_QOS_2)) == BROKER_VERIFIED) return false;
     c->eviction = (struct client_eviction){.phase = EVICTION_WAITING};
     (void)uv_timer_start(&c->liveness.timer, on_timer, EVICTION_WAIT_MS, 0);
@@ -1021,8 +1021,8 @@ static int client_open_tls(struct mqtt_client *c, struct text_builder *why)
  * shared subscription, a large window would assign messages to a slow replica that the others could process. */
 static uint32_t default_inflight(const struct connection_options *options, uint32_t lowest)
 {
-    if (options->is_stateful && !options->has_shared_filter) return INFLIGHT_BURST;
-    if (options->is_stateful || options->has_batching_sink || options->has_dead_letters) return INFLIGHT_WIDE;
+    if (options->has_feed && !options->has_shared_filter) return INFLIGHT_BURST;
+    if (options->has_feed || options->has_batching_sink || options->has_dead_letters) return INFLIGHT_WIDE;
     /* An input that waits for the responses to its outputs is in flight for two round trips. */
     return options->has_at_least_once_sink ? 2 * lowest : lowest;
 }
@@ -1066,7 +1066,7 @@ static bool client_is_window_limited(struct mqtt_client *c)
     return percent >= 75 && percent <= 105;
 }
 
-static bool client_has_backlog(struct connection *connection)
+static bool client_has_lag(struct connection *connection)
 {
     struct mqtt_client *c = container_of(connection, struct mqtt_client, base);
     if (!client_is_up(c)) return false;
@@ -1078,7 +1078,7 @@ static const struct source_ops source_ops = {
     .subscribe = client_subscribe,
     .ack = client_ack,
     .resume = client_resume,
-    .has_backlog = client_has_backlog,
+    .has_lag = client_has_lag,
     .ping = client_check_quiet,
     .drain = client_drain,
     .load = mqtt_load,

@@ -40,7 +40,7 @@ enum client_phase {
     CLIENT_CLOSED
 };
 
-struct client_response { /* A PUBACK or PUBREC. */
+struct publish_response { /* A PUBACK or PUBREC. */
     uint16_t id; /* 0 if unset. */
     uint8_t code;
     bool is_puback;
@@ -74,7 +74,7 @@ struct client_quiet_check { /* A pending source_ops.ping. */
     uint64_t inputs; /* Input count when the ping was sent. */
 };
 /* RabbitMQ before 3.13 serves a new connection before it has closed the session's previous connection. Redeliveries
- * then arrive after newer inputs. A stateful pipeline therefore connects twice. The first connection only evicts the
+ * then arrive after newer inputs. A pipeline with a feed therefore connects twice. The first connection only evicts the
  * previous one, processes no input and disconnects gracefully. */
 enum client_eviction_phase {
     EVICTION_NONE,
@@ -142,7 +142,7 @@ struct client_inputs { /* The inputs that were passed to the owner. */
     uint64_t count; /* Number of PUBLISH packets processed. */
     uint16_t current_id; /* Packet id of the input being processed, or 0. */
     struct text_builder headers; /* The headers of the current input. */
-    uint64_t sampled_ms, sampled_count; /* The last call of has_backlog, and the QoS 1 and 2 inputs since then. */
+    uint64_t sampled_ms, sampled_count; /* The last call of has_lag, and the QoS 1 and 2 inputs since then. */
     uint64_t consecutive_fresh; /* The QoS 1 and 2 inputs since the last one with the DUP flag. */
     bool has_fresh; /* A QoS 1 or 2 input without the DUP flag has arrived on this connection. */
     bool infers_duplicates; /* See client_restore_dup. */
@@ -169,7 +169,7 @@ struct client_outputs { /* The send window. */
     uint64_t pinged; /* Value of `written` at the last ping. */
     /* The acknowledgement of a rejected or isolated output. The broker may still disconnect because of that output, so
      * it settles only with the next response. */
-    struct client_response deferred_response;
+    struct publish_response deferred_response;
     bool was_full; /* The owner is waiting for on_capacity. */
 };
 struct client_commits { /* Links the owner's commits to the QoS 2 exchange. See qos2.h. */

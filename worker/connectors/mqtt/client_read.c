@@ -57,11 +57,10 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
     c->base.announced_traits =
         broker_traits_of_qos(connack->qos_max) |
         broker_traits_of_expiry(connack->session_expiry_s, c->mqtt.is_clean ? 0 : c->mqtt.session_expiry_s);
-    c->inputs.infers_duplicates =
-        connack->has_session && c->base.options.is_stateful && c->base.options.progress != NULL;
+    c->inputs.infers_duplicates = connack->has_session && c->base.options.has_feed && c->base.options.progress != NULL;
     c->commits.has_recovered |= !connack->has_session;
     if (!connack->has_session) mqtt_outbox_requeue_released(&c->outbox);
-    if (connack->has_session && !c->base.options.is_stateful)
+    if (connack->has_session && !c->base.options.has_feed)
         mqtt_outbox_withhold(&c->outbox);
     else
         (void)mqtt_outbox_requeue_withheld(&c->outbox);
@@ -188,7 +187,7 @@ static void client_free_id(struct mqtt_client *c, uint16_t id)
     c->outputs.slots_used--;
 }
 /* Applies a PUBACK or PUBREC. A QoS 1 publication is then complete, while a QoS 2 publication still needs PUBREL. */
-static void client_settle(struct mqtt_client *c, struct client_response response)
+static void client_settle(struct mqtt_client *c, struct publish_response response)
 {
     uint64_t position = client_position(c, response.id);
     bool is_qos_2 = qos2_is_id(response.id);
@@ -229,7 +228,7 @@ static void client_throttle(struct mqtt_client *c, uint8_t code)
 }
 /* Leaves a temporarily refused output in the outbox. A numbered output is resent with the same packet id, so it stays
  * exactly once even if the broker already has a copy from a previous owner. */
-static void client_retry_later(struct mqtt_client *c, struct client_response response)
+static void client_retry_later(struct mqtt_client *c, struct publish_response response)
 {
     client_free_id(c, response.id);
     client_throttle(c, response.code);
@@ -238,14 +237,14 @@ static void client_retry_later(struct mqtt_client *c, struct client_response res
 /* Applies the deferred acknowledgement, now that the broker has stayed connected. */
 static void client_settle_deferred(struct mqtt_client *c)
 {
-    struct client_response response = c->outputs.deferred_response;
-    c->outputs.deferred_response = (struct client_response){0};
+    struct publish_response response = c->outputs.deferred_response;
+    c->outputs.deferred_response = (struct publish_response){0};
     publish_limits_on_survived(&c->publish_limits);
     if (response.id != 0) client_settle(c, response);
 }
 /* Handles PUBACK and PUBREC, and ignores those that no publication awaits. Mochi repeats its open PUBRECs after
  * CONNACK. Such a PUBREC must not be answered, because only qos2_recover knows which ids may be released. */
-static int client_on_response(struct mqtt_client *c, struct client_response response)
+static int client_on_response(struct mqtt_client *c, struct publish_response response)
 {
     if (client_position(c, response.id) == UINT64_MAX || response.id == c->outputs.deferred_response.id) return 0;
     if (!response.is_puback && !qos2_is_id(response.id)) return 0;
@@ -288,7 +287,7 @@ static void client_check_order(struct mqtt_client *c, const struct mqtt_publish 
     c->inputs.consecutive_fresh = publish->is_duplicate ? 0 : c->inputs.consecutive_fresh + 1;
     if (!publish->is_duplicate)
         c->inputs.has_fresh = true;
-    else if (c->inputs.has_fresh && c->base.options.is_stateful)
+    else if (c->inputs.has_fresh && c->base.options.has_feed)
         atomic_fetch_add_explicit(&c->base.options.stats->late_redeliveries, 1, memory_order_relaxed);
 }
 /* Sets the DUP flag for a broker that omits it, such as FlashMQ. Redeliveries come first on a resumed session, so the
@@ -450,7 +449,7 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
     case MQTT_PUBACK:
     case MQTT_PUBREC:
         if (!is_up || mqtt_ack_read(body, c->is_v5, &id, &code) != 0) return ERR_PROTOCOL;
-        return client_on_response(c, (struct client_response){id, code, mqtt_frame_type(frame) == MQTT_PUBACK});
+        return client_on_response(c, (struct publish_response){id, code, mqtt_frame_type(frame) == MQTT_PUBACK});
     case MQTT_PUBREL:
     case MQTT_PUBCOMP:
         if (!is_up || mqtt_ack_read(body, c->is_v5, &id, &code) != 0) return ERR_PROTOCOL;
@@ -625,12 +624,12 @@ static void client_process_control_packets(struct mqtt_client *c)
     if (client_is_read_blocked(c)) net_stream_pause(c->link);
 }
 /* Updates read coalescing. It is disabled while inputs are paused or unacknowledged, because the next packet may
- * unblock them. A stateful pipeline uses timed reads instead, because its inputs wait for a commit. */
+ * unblock them. A pipeline with a feed uses timed reads instead, because its inputs wait for a commit. */
 static void client_pace(struct mqtt_client *c, size_t bytes)
 {
     uint32_t before = c->pace.gather_bytes;
     uint32_t window = c->inputs.is_flow_controlled ? c->acks.unacked_peak : UINT32_MAX;
-    c->pace.is_timed = c->base.options.is_stateful && window >= PACE_TIMED_WINDOW_MIN;
+    c->pace.is_timed = c->base.options.has_feed && window >= PACE_TIMED_WINDOW_MIN;
     if (!c->pace.is_timed && c->inputs.is_flow_controlled) window = c->mqtt.inflight;
     if (!c->buffer.is_paused && (c->acks.unacked == 0 || c->pace.is_timed))
         pace_on_read(&c->pace, c->batch.start_ns, bytes, c->batch.messages, window);

@@ -1,9 +1,9 @@
-/* The dedup window records recently processed inputs of a broker session, so that a stateful pipeline does not apply
+/* The dedup window records recently processed inputs of a broker session, so that a pipeline with a feed does not apply
  * them twice. A broker redelivers unacknowledged messages with the DUP flag and the same packet id (MQTT 5, section
  * 4.4).
  *
  * Only the packet id range bounds the window, because Mosquitto 2.0.11 exceeds the Receive Maximum by thousands when it
- * has a backlog. An input stays in the window until the broker has read its acknowledgement
+ * lags. An input stays in the window until the broker has read its acknowledgement
  * (connection_events.on_acks_confirmed). Not thread-safe. */
 #pragma once
 

@@ -1,7 +1,7 @@
 /* Exactly-once delivery of QoS 2 outputs across a worker crash. This module does no I/O.
  *
  * A broker deduplicates a QoS 2 publication by its packet id until the publication is released with PUBREL. A pipeline
- * with QoS 2 outputs is always stateful, so it never processes an input twice. It numbers its outputs and derives the
+ * with QoS 2 outputs always has a feed, so it never processes an input twice. It numbers its outputs and derives the
  * ids from the numbers. A successor therefore resends an output with the same id.
  *
  * An output is released after its delivery has been replicated (sink_ops.commit). At most QOS2_SLOTS

@@ -9,8 +9,8 @@
 #include "worker/connectors/nats/consumer.h"
 #include "worker/connectors/nats/purge_watch.h"
 
-#define LIVE_RECORDS 1024u /* A consumer with this many pending records has a backlog. */
-#define SHORT_HISTORY 100u /* With a lower max_msgs_per_subject, a burst can overtake a consumer without a backlog. */
+#define LIVE_RECORDS 1024u /* A consumer with this many pending records lags. */
+#define SHORT_HISTORY 100u /* With a lower max_msgs_per_subject, a burst can overtake a consumer without lag. */
 #define STALL_MS 1000u /* The wait for a consumer that delivers nothing although there are unread sequences. */
 
 struct jetstream_pull {
@@ -21,7 +21,7 @@ struct jetstream_pull {
 
     struct consumer filtered;
     uint64_t filtered_next; /* Earlier records of `filtered` are duplicates, or are left to the scan. */
-    /* From this sequence on, `filtered` always had an open request and no backlog, so the server sent each record as it
+    /* From this sequence on, `filtered` always had an open request and no lag, so the server sent each record as it
      * was stored. LOG_NO_OFFSET if there is no such sequence. */
     uint64_t live_from;
     uint64_t skipped_to; /* The leader found no record below this sequence. */
@@ -374,7 +374,7 @@ static bool settle_deferred(struct jetstream *js, struct jetstream_pull *pull)
     bool is_intact;
     if (!check_gaps(js, pull, &is_intact)) return false;
     while (is_intact && count_deferred(pull) > 0) {
-        struct gap gap = {partition->next, first_deferred(pull)->sequence};
+        struct sequence_gap gap = {partition->next, first_deferred(pull)->sequence};
         if (!purge_watch_check_gap(js, &pull->purges, gap, &is_intact)) return false;
         if (is_intact) advance_to(partition, gap.end);
         release_deferred(js, pull);

@@ -25,7 +25,8 @@ static bool selects_subjects_of(const natsMsg *message, const struct consumer *c
     return overlaps;
 }
 
-static bool count_records(struct jetstream *js, const struct consumer *consumer, struct gap gap, uint64_t *count)
+static bool count_records(struct jetstream *js, const struct consumer *consumer, struct sequence_gap gap,
+                          uint64_t *count)
 {
     while (gap.start < gap.end) {
         uint64_t found = gap.end;
@@ -51,7 +52,7 @@ bool purge_watch_poll(struct jetstream *js, struct purge_watch *watch, uint64_t 
 }
 
 /* The widest gap so far is always verified, because requests in another JetStream domain are not visible. */
-bool purge_watch_check_gap(struct jetstream *js, struct purge_watch *watch, struct gap gap, bool *is_empty)
+bool purge_watch_check_gap(struct jetstream *js, struct purge_watch *watch, struct sequence_gap gap, bool *is_empty)
 {
     *is_empty = true;
     if (watch->requests == NULL || gap.start >= gap.end) return true;

@@ -7,7 +7,7 @@
 
 #define PURGE_WATCH_GAPS 256u
 
-struct gap { /* The sequences from `start` up to, but not including, `end`. */
+struct sequence_gap { /* The sequences from `start` up to, but not including, `end`. */
     uint64_t start, end;
 };
 
@@ -16,7 +16,7 @@ struct purge_watch { /* A zeroed struct trusts every gap. */
     natsSubscription *requests;
     uint64_t purged_ms; /* The monotonic time of the latest purge that may have moved the consumer, or 0. */
     uint64_t widest_gap;
-    struct gap unverified[PURGE_WATCH_GAPS]; /* A ring of the latest gaps that were trusted. */
+    struct sequence_gap unverified[PURGE_WATCH_GAPS]; /* A ring of the latest gaps that were trusted. */
     uint64_t unverified_count;
 };
 
@@ -25,7 +25,7 @@ bool purge_watch_open(struct jetstream *js, struct purge_watch *watch, struct co
  * longer be processed in order, and are added to *missed. */
 bool purge_watch_poll(struct jetstream *js, struct purge_watch *watch, uint64_t *missed);
 /* Sets *is_empty to false if the consumer has jumped over a record in the gap. */
-bool purge_watch_check_gap(struct jetstream *js, struct purge_watch *watch, struct gap gap, bool *is_empty);
+bool purge_watch_check_gap(struct jetstream *js, struct purge_watch *watch, struct sequence_gap gap, bool *is_empty);
 /* Ends the verification once the purge is over, by dropping the consumer. Requires that all its gaps were checked. */
 void purge_watch_renew_consumer(struct purge_watch *watch);
 void purge_watch_close(struct purge_watch *watch);

@@ -751,7 +751,7 @@ static int paho_open(struct connection **out, const struct connection_options *o
     return 0;
 }
 
-static bool paho_has_backlog(struct connection *connection)
+static bool paho_has_lag(struct connection *connection)
 {
     struct paho *paho = container_of(connection, struct paho, base);
     struct bytes record;
@@ -767,7 +767,7 @@ static const struct source_ops source_ops = {
     .ping = paho_ping,
     .drain = paho_drain,
     .acks_early = true,
-    .has_backlog = paho_has_backlog,
+    .has_lag = paho_has_lag,
     .drops_topic = MQTT_DROPS_TOPIC,
     .dropped_fix = MQTT_DROPPED_FIX,
     .sessions = &mqtt_session_ops,

@@ -7,7 +7,7 @@
  * - All of these log INPUT_PROGRAM. A standby or a replay builds its next runner from that record.
  *
  * The state of an operator moves in constant time unless its layout changes. A large conversion runs on the thread
- * pool, and the inputs wait in the input backlog. */
+ * pool, and the inputs wait in the input queue. */
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "worker/replication/fork_snapshot.h"
@@ -230,7 +230,7 @@ struct feed *feed_follow(struct runner *assigned, struct data_thread *thread, st
     feed->apply_program = apply_program;
     feed->read_state = feed_read_state;
     feed->failure_events = events;
-    feed->replication.is_stateful = true;
+    feed->replication.is_enabled = true;
     feed->replication.thread = thread;
     return feed;
 }
@@ -246,7 +246,7 @@ int feed_create_replay(struct feed **out, struct runner_spec environment, struct
     struct runner *runner;
     int rc = copy_program_build(&runner, environment, program, why);
     if (rc != 0) return rc;
-    runner_make_stateful(runner);
+    runner_require_feed(runner);
     *out = feed_follow(runner, NULL, (struct standby_failure_events){0});
     member_set_runner(runner->member, runner);
     return 0;

@@ -26,7 +26,7 @@ struct feed *feed_create(const struct runner_spec *from, const struct replicatio
                                                                 (from->is_state_synced && !text_is(disk, "lazy")),
                                              .peers = from->peers};
     buffer_init(&feed->replication.buffer, from->state_dir, spec->pipeline_id, has_disk);
-    feed->backlog.records.buffer = &feed->replication.buffer;
+    feed->input_queue.records.buffer = &feed->replication.buffer;
     shared_input_init(&feed->shared_input);
     return feed;
 }
@@ -67,7 +67,7 @@ bool feed_fits(const struct feed *feed, const struct runner *next)
 void feed_join(struct feed *feed, struct runner *next)
 {
     struct feed *own = next->feed;
-    next->is_stateful = true;
+    next->has_feed = true;
     next->feed = next->is_member ? feed : feed_retain(feed);
     next->member = next->is_member ? NULL : &feed->own;
     next->data->borrows_feed = next->is_member;
@@ -151,9 +151,9 @@ void feed_clear(struct feed *feed)
 {
     for (uint32_t i = 1; i < feed->members_count; i++)
         if (feed->members[i] != NULL) feed_remove_member(feed->members[i]);
-    queue_free(&feed->backlog.records);
-    bytes_buffer_free(&feed->backlog.scratch);
-    feed->backlog.last = 0;
+    queue_free(&feed->input_queue.records);
+    bytes_buffer_free(&feed->input_queue.scratch);
+    feed->input_queue.last = 0;
     feed->own.cursor = (struct cursor){0};
     feed->own.discards = (struct discard_totals){0};
 }

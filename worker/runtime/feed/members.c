@@ -173,7 +173,7 @@ void feed_apply_input(struct feed *feed, const struct input_record *record)
         if (!member->cursor.is_behind && !member->is_frozen && member->runner != NULL)
             runner_apply_input(member->runner, record);
     }
-    if (is_needed && !record->is_unqueued) backlog_append(feed, record);
+    if (is_needed && !record->is_unqueued) input_queue_append(feed, record);
 }
 
 /* The downtime precedes the lookup tables that a starting runner loads. */
@@ -194,7 +194,7 @@ void feed_broadcast(struct feed *feed, struct input_record record)
         if (!member->cursor.is_behind && !member->is_frozen && must_wait(member->runner, record.kind))
             member_fall_behind(member, time_ms);
         if (!member->cursor.is_behind) continue;
-        member->is_touched |= member->cursor.index == feed->backlog.records.count;
+        member->is_touched |= member->cursor.index == feed->input_queue.records.count;
         if (record.is_unqueued && member_reads(member, &record)) record.is_unqueued = false;
     }
     record.is_broadcast = true;

@@ -261,7 +261,7 @@ static void on_status(void *self, enum replication_status status)
     case STANDBY_STARTED:
         if (runner != NULL) output_queues_clear(runner);
         feed_clear(feed);
-        feed->replication.backlog_error = 0;
+        feed->replication.input_queue_error = 0;
         return;
     case STANDBY_BUFFER_FULL:
     case STANDBY_DISK_FAILED:

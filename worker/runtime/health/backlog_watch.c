@@ -49,7 +49,7 @@ static struct extent extent_of(const struct queue *queue)
 /* Another member can be further behind. The size is then estimated. */
 static struct extent waiting_inputs(const struct member *member)
 {
-    struct extent all = extent_of(&member->feed->backlog.records);
+    struct extent all = extent_of(&member->feed->input_queue.records);
     uint64_t count = member->cursor.is_behind ? all.count - member->cursor.index : 0;
     if (count == all.count) return (struct extent){count, member->processed, all.bytes, all.oldest_ms};
     return (struct extent){count, member->processed, all.bytes / all.count * count, member->cursor.time_ms};
@@ -65,7 +65,7 @@ static struct extent waiting_outputs(const struct runner *runner, const struct o
     return (struct extent){first.count + own.count, own.removed, first.bytes + own.bytes, first.oldest_ms};
 }
 
-/* The input backlog follows the output queues. */
+/* The input queue follows the output queues. */
 static struct candidate candidate_at(struct runner *runner, uint32_t index)
 {
     struct runner_data *data = runner->data;
@@ -186,7 +186,7 @@ static bool is_worse(const struct candidate *a, const struct candidate *b)
 /* Clock readings and the messages of other members occupy the buffer, but are not this pipeline's backlog. */
 static void add_to_report(struct backlog_list *list, const struct runner *runner, struct backlog backlog)
 {
-    if (backlog.connector == NULL) backlog.records = backlog_count_messages(runner->member);
+    if (backlog.connector == NULL) backlog.records = input_queue_count_messages(runner->member);
     if (list->count == BACKLOGS_MAX || backlog.records == 0) return;
     if (backlog.connector != NULL) backlog.connector = mem_strdup(backlog.connector);
     list->items = mem_realloc_array(list->items, list->count + 1, sizeof backlog);

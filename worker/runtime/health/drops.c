@@ -80,14 +80,14 @@ uint64_t drops_total(const struct channel *channel)
 
 /* ---- Attributing drops. The counter covers all clients of the broker. ---- */
 
-/* A full queue arrives as a backlog or a burst. Steady traffic at a moderate rate rules it out. */
-static bool was_busy(const struct channel *channel, bool has_backlog)
+/* A full queue arrives as lag or a burst. Steady traffic at a moderate rate rules it out. */
+static bool was_busy(const struct channel *channel, bool has_lag)
 {
     struct channel_drops *seen = &channel->data->health.drops;
     uint64_t now_ms = uv_now(&channel->runner->thread->loop);
     uint64_t inputs = channel->shared.stats.messages_received - seen->received;
     bool has_burst_ended = seen->previous_inputs > BURST_INPUTS + 2 * inputs;
-    if (has_backlog || has_burst_ended || inputs + seen->previous_inputs >= QUEUE_INPUTS)
+    if (has_lag || has_burst_ended || inputs + seen->previous_inputs >= QUEUE_INPUTS)
         seen->busy_until_ms = now_ms + BUSY_MS;
     seen->received += inputs;
     seen->previous_inputs = inputs;
@@ -132,11 +132,11 @@ static void check_detection(const struct channel *channel, const struct peer_dro
                           "connector %s: the worker runs with --no-broker-stats", channel->name);
 }
 
-void drops_check(struct channel *channel, bool has_backlog)
+void drops_check(struct channel *channel, bool has_lag)
 {
     struct channel_drops *seen = &channel->data->health.drops;
     const struct peer_drops *drops = breaker_drops(&channel->data->breaker);
-    bool is_busy = was_busy(channel, has_backlog);
+    bool is_busy = was_busy(channel, has_lag);
     drops_watch(channel);
     if (channel->data->phase != CHANNEL_READY) return;
     check_detection(channel, drops);

@@ -152,29 +152,29 @@ static void check_sink(const struct channel *channel, struct flow *flow)
     if (health->unsupported_feature != NULL)
         observe_channel(channel, CONDITION_GUARANTEE_WEAKENED, health->unsupported_feature,
                         channel->class->sink->downgraded_fix);
-    if (!runner_has_queues(channel->runner)) check_direct_sink(channel, settled, flow);
+    if (!channel->runner->has_feed) check_direct_sink(channel, settled, flow);
 }
 
 /* True if inputs wait at the source. The source's window looks full before each sync and empty after it. This function
  * therefore ignores the window while a sync is pending, and uses the time for which it was full since the last check.
  */
-static bool check_source_backlog(struct channel *channel)
+static bool check_source_lag(struct channel *channel)
 {
     const struct source_ops *source = channel->class->source;
     struct source_window *window = &channel->data->window;
-    bool has_backlog = source->has_backlog != NULL && source->has_backlog(channel->data->connection);
+    bool has_lag = source->has_lag != NULL && source->has_lag(channel->data->connection);
     bool is_misleading = journal_is_syncing(channel->runner->replication) && channel->class->log == NULL &&
                          window->unacked > 0 && channel_can_take(channel);
     bool was_full = window->full_ms >= FULL_WINDOW_MS;
     window->full_ms = 0;
-    return was_full || (has_backlog && !is_misleading);
+    return was_full || (has_lag && !is_misleading);
 }
 
 static void check_source(struct channel *channel, struct flow *flow)
 {
     struct channel_data *data = channel->data;
-    bool has_backlog = check_source_backlog(channel);
-    drops_check(channel, has_backlog);
+    bool has_lag = check_source_lag(channel);
+    drops_check(channel, has_lag);
     flow->lag_records += channel->shared.stats.lag_records;
     if (data->phase != CHANNEL_READY || data->session.filters_count == 0) return;
     static const char *const names[] = {"at-most-once", "at-least-once", "exactly-once"};
@@ -188,9 +188,9 @@ static void check_source(struct channel *channel, struct flow *flow)
     struct connection_problem uncovered = coverage_check(channel);
     if (uncovered.cause != NULL) observe_channel(channel, uncovered.type, uncovered.cause, uncovered.fix);
     if (channel->runner->data->is_paused) return;
-    flow->has_waiting_inputs |= has_backlog;
+    flow->has_waiting_inputs |= has_lag;
     if (channel->runner->replication->is_journal_stalled) return;
-    if (data->listening.is_tracked && data->listening.applied == PIPELINE_NOT_LISTENING && !has_backlog)
+    if (data->listening.is_tracked && data->listening.applied == PIPELINE_NOT_LISTENING && !has_lag)
         observe_channel(channel, CONDITION_LISTENING_PAUSED, NULL, NULL);
 }
 
@@ -205,7 +205,7 @@ static struct flow check_channels(struct runner *runner)
         if (channel->data->connection == NULL || (channel->is_retired && !channel_has_queued_outputs(channel)))
             continue;
         for (const struct channel_problem *p = channel->data->health.problems; p != NULL; p = p->next)
-            if (p->cause != NULL && (p->type != CONDITION_SINK_FAILING || !runner_has_queues(runner)))
+            if (p->cause != NULL && (p->type != CONDITION_SINK_FAILING || !runner->has_feed))
                 observe_channel(channel, p->type, p->cause, p->fix);
         check_sink(channel, &flow);
         if (channel->has_inputs) check_source(channel, &flow);
@@ -213,7 +213,7 @@ static struct flow check_channels(struct runner *runner)
             observe_channel(channel, CONDITION_TABLE_INCOMPLETE, channel->data->load.error,
                             "check the database and the query");
     }
-    flow.is_buffer_full = runner_has_queues(runner) && backlogs_check(runner);
+    flow.is_buffer_full = runner->has_feed && backlogs_check(runner);
     return flow;
 }
 
@@ -269,9 +269,8 @@ static void check_progress(struct runner *runner, const struct flow *flow, uint6
         (!has_progress && ((flow->has_waiting_inputs && !is_blocked) || is_deferring)) ||
         (is_deferring && primary_phase(runner->replication) == REPLICATION_LOST))
         observe_bottleneck(runner, CONDITION_STALLED, flow);
-    health->backlog_samples =
-        (health->backlog_samples << 1 | flow->has_waiting_inputs) & ((1u << SUSTAINED_CHECKS) - 1);
-    uint32_t samples = (uint32_t)__builtin_popcount(health->backlog_samples);
+    health->lag_samples = (health->lag_samples << 1 | flow->has_waiting_inputs) & ((1u << SUSTAINED_CHECKS) - 1);
+    uint32_t samples = (uint32_t)__builtin_popcount(health->lag_samples);
     runner->shared.backpressure_percent = 100 * samples / SUSTAINED_CHECKS;
     runner->shared.lag_records = flow->lag_records;
     runner->shared.output_age_ms = (uint64_t)flow->wait_checks * CHECK_MS;
@@ -630,7 +629,7 @@ static void on_check(uv_timer_t *timer)
     const struct pipeline_counters *now = pipeline_counters(runner->pipeline);
     uint64_t inputs = runner->is_carrier ? growth(&health->consumed, runner->data->consumed)
                                          : now->events_in - health->counters.events_in;
-    if (runner_has_queues(runner)) runner_flush(runner); /* Retries a segment file that could not be read. */
+    if (runner->has_feed) runner_flush(runner); /* Retries a segment file that could not be read. */
     runner_resend_alarms(runner);
     struct flow flow = check_channels(runner);
     brokers_check(runner);
@@ -656,7 +655,7 @@ static void on_check(uv_timer_t *timer)
     health->counters = *now;
     conditions_report(runner, inputs, flow.settled);
     /* This check may have found a queue overdue. */
-    if (runner_has_queues(runner) && feed_limit_queues(runner->feed)) runner_batch_end(runner);
+    if (runner->has_feed && feed_limit_queues(runner->feed)) runner_batch_end(runner);
     schedule(timer);
 }
 
@@ -686,7 +685,7 @@ void health_stop(struct runner *runner, uv_close_cb on_closed)
     struct health *health = &runner->data->health;
     count_losses(runner, pipeline_counters(runner->pipeline));
     /* Other undelivered outputs are part of the state, or are produced again from redelivered inputs. */
-    if (!runner->is_stateful && health->has_volatile_input)
+    if (!runner->has_feed && health->has_volatile_input)
         count_with_cause(runner, CONDITION_OUTPUTS_LOST, runner->data->outputs_undelivered,
                          "the pipeline stopped before the sink accepted them",
                          "use at-least-once delivery for the inputs");

@@ -35,8 +35,8 @@ struct backlog_watch { /* Decides whether one queue is a backlog. See backlog_wa
     bool is_sustained; /* The backlog or the outage deserves a condition. */
 };
 
-/* Counts the messages for one pipeline in the input backlog, which also has clock readings and the messages of other
- * members. New messages are counted as they arrive, and older ones by backlog_count_messages. */
+/* Counts the messages for one pipeline in the input queue, which also has clock readings and the messages of other
+ * members. New messages are counted as they arrive, and older ones by input_queue_count_messages. */
 struct message_count {
     bool is_valid;
     uint64_t processed, filters_hash; /* The count restarts if these members of struct member change. */
@@ -76,7 +76,7 @@ struct health {
     struct silence_watch silence;
     uint64_t *operators_mistyped; /* Indexed like pipeline_operator. NULL until a value is mistyped. */
     uint64_t future_events;
-    uint32_t backlog_samples; /* One bit per check. The lowest bit is the latest. */
+    uint32_t lag_samples; /* One bit per check. The lowest bit is the latest. */
     uint32_t watermark_idle_checks, watermark_input_checks; /* Since the watermark last moved. */
     int64_t watermark_ms; /* As of its last move. */
     uint64_t watermark_age_ms, watermark_step_ms; /* The time since that move, and between the last two moves. */

@@ -80,8 +80,7 @@ static void channel_defer_ack(struct channel *channel, uint64_t ack, bool awaits
 }
 void channel_acknowledge(struct channel *channel, uint64_t ack)
 {
-    if (runner_has_queues(channel->runner) ||
-        (channel->data->waiting_acks.length == 0 && !has_unordered_outputs(channel)))
+    if (channel->runner->has_feed || (channel->data->waiting_acks.length == 0 && !has_unordered_outputs(channel)))
         channel->class->source->ack(channel->data->connection, ack);
     else
         channel_defer_ack(channel, ack, false);
@@ -93,7 +92,7 @@ void channel_acknowledge_duplicate(struct channel *channel, uint64_t ack)
     bool is_settled = channel->data->waiting_acks.length == 0;
     for (uint32_t i = 0; i < runner->channels_count; i++)
         is_settled &= !must_wait_for(channel, i) || delivered_mark(channel, i) == published_mark(channel, i);
-    if (is_settled || runner_has_queues(runner))
+    if (is_settled || runner->has_feed)
         channel->class->source->ack(channel->data->connection, ack);
     else
         channel_defer_ack(channel, ack, true);

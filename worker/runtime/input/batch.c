@@ -1,6 +1,6 @@
 /* Applies backpressure, runs time-driven work and finishes each batch of inputs. A runner that has used up its slice
  * yields: it pauses its inputs and continues from a timer, after the other pipelines of the thread have run. If it
- * keeps yielding, its engine falls behind and the inputs go to the input backlog. */
+ * keeps yielding, its engine falls behind and the inputs go to the input queue. */
 #include "common/base/clock.h"
 #include "worker/runtime/inspect/trace.h"
 #include "worker/runtime/runtime.h"
@@ -26,7 +26,7 @@ static bool runner_has_capacity(const struct runner *runner)
 {
     if (runner->data->is_frozen || runner->data->loads.is_active || runner->member->is_converting) return false;
     if (runner_is_settling(runner) || !deferred_has_capacity(&runner->feed->deferred)) return false;
-    if (runner_has_queues(runner)) return runner_queues_have_capacity(runner);
+    if (runner->has_feed) return runner_queues_have_capacity(runner);
     for (uint32_t i = 0; i < runner->channels_count; i++)
         if (!channel_has_capacity(runner->channels[i])) return false;
     return true;
@@ -43,7 +43,7 @@ static bool engine_can_take(const struct channel *channel)
 }
 
 /* Inputs are acknowledged in order, so none may pass a suspended input. */
-static bool backlog_can_take(const struct runner *runner)
+static bool input_queue_can_take(const struct runner *runner)
 {
     struct runner_data *data = runner->data;
     if (data->is_frozen || runner_is_settling(runner) || !runner->reads_ahead) return false;
@@ -57,7 +57,7 @@ bool channel_can_take(void *self)
     const struct channel *channel = self;
     struct runner *runner = channel->runner;
     if (UNLIKELY(runner_is_closing(runner)) && channel_is_continued(channel)) return false;
-    if (UNLIKELY(runner_is_behind(runner)) ? !backlog_can_take(runner) : !engine_can_take(channel)) return false;
+    if (UNLIKELY(runner_is_behind(runner)) ? !input_queue_can_take(runner) : !engine_can_take(channel)) return false;
     /* The input may precede the subscription's acknowledgement, so the claim cannot wait for the running state. */
     if (runner->handoff.input_gate == GATE_CLOSED) {
         runner->handoff.input_gate = GATE_REPORTED;
@@ -201,7 +201,7 @@ static bool is_overloaded(const struct runner *runner)
            runner_can_queue_inputs(runner);
 }
 
-/* Moves the inputs from the broker's queue to the input backlog. */
+/* Moves the inputs from the broker's queue to the input queue. */
 static void fall_behind(struct runner *runner)
 {
     EACH_READER (member, runner->feed)
@@ -319,7 +319,7 @@ void channel_on_batch_end(void *self)
 {
     const struct channel *channel = self;
     channel->runner->data->last_source = channel->index;
-    if (channel->runner->is_stateful && !channel->runner->is_carrier)
+    if (channel->runner->has_feed && !channel->runner->is_carrier)
         channel->data->connection->lookahead =
             pipeline_should_prefetch(channel->runner->pipeline) ? PIPELINE_PREFETCH_DISTANCE : 0;
     runner_batch_end(channel->runner);

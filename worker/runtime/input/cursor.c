@@ -1,7 +1,7 @@
-/* Passes the input backlog to the engine. Each input keeps the time of its arrival, and timers fire in between at their
+/* Passes the input queue to the engine. Each input keeps the time of its arrival, and timers fire in between at their
  * own times. The results are therefore those of a pipeline that never fell behind.
  *
- * The primary logs only how many inputs it has processed. A standby reads them from its own backlog. */
+ * The primary logs only how many inputs it has processed. A standby reads them from its own input queue. */
 #include <errno.h>
 
 #include "worker/runtime/runtime.h"
@@ -79,20 +79,20 @@ static void extend_run(struct member *member, uint64_t count)
     member->feed->run = (struct cursor_run){member, member->feed->run.count + count};
 }
 
-/* Returns false if the backlog cannot be read now. A record stays valid only until the next one is logged. */
+/* Returns false if the input queue cannot be read now. A record stays valid only until the next one is logged. */
 static bool step(struct runner *runner)
 {
     struct member *member = runner->member;
     struct feed *feed = runner->feed;
     struct input_record record;
     uint64_t sequence;
-    int rc = backlog_read(feed, runner, member->cursor.index, &record, &sequence);
+    int rc = input_queue_read(feed, runner, member->cursor.index, &record, &sequence);
     member->read_error = rc == ERR_IO ? errno : 0;
     if (rc == ERR_IO) return false;
     if (rc != 0) {
         feed_end_run(feed, false);
-        backlog_discard(feed, queue_rest_of_span(&feed->backlog.records, member->cursor.index),
-                        "a file of the input backlog is missing or damaged", DAMAGED_QUEUE_FIX);
+        input_queue_discard(feed, queue_rest_of_span(&feed->input_queue.records, member->cursor.index),
+                            "a file of the input backlog is missing or damaged", DAMAGED_QUEUE_FIX);
     } else if (sequence != member->cursor.sequence + 1 || member->must_restart) {
         cross_gap(runner, &record, sequence);
     } else if (fire_timer(runner, &record)) {
@@ -107,7 +107,7 @@ static bool step(struct runner *runner)
     return true;
 }
 
-/* A backlog that fills the buffer must still be processed, because nothing else would free that space. */
+/* An input queue that fills the buffer must still be processed, because nothing else would free that space. */
 bool cursor_can_advance(const struct runner *runner)
 {
     struct runner_data *data = runner->data;
@@ -116,11 +116,11 @@ bool cursor_can_advance(const struct runner *runner)
            (runner_queues_have_capacity(runner) || runner_queued_outputs(runner) <= SEND_WINDOW);
 }
 
-/* A damaged file can end the backlog with a gap. The added clock reading then reveals it. */
+/* A damaged file can end the input queue with a gap. The added clock reading then reveals it. */
 static void reach_end(struct runner *runner)
 {
     struct member *member = runner->member;
-    if (member->cursor.sequence != runner->feed->backlog.last || member->must_restart ||
+    if (member->cursor.sequence != runner->feed->input_queue.last || member->must_restart ||
         pipeline_is_behind(runner->pipeline) || timekeeping_peek(runner) > member->cursor.time_ms + CAUGHT_UP_MS) {
         timekeeping_queue_clock(runner);
         return;
@@ -149,7 +149,7 @@ void cursor_advance(struct runner *runner)
             runner_advance(runner, data->suspended.now_ms);
         else if (step_retained(runner))
             continue;
-        else if (cursor->index == runner->feed->backlog.records.count)
+        else if (cursor->index == runner->feed->input_queue.records.count)
             reach_end(runner);
         else if (!step(runner))
             break;
@@ -161,12 +161,13 @@ int cursor_replay(struct runner *runner, const struct input_record *record)
 {
     struct member *member = runner->member;
     struct feed *feed = runner->feed;
-    if (!member->cursor.is_behind || record->number > feed->backlog.records.count - member->cursor.index)
+    if (!member->cursor.is_behind || record->number > feed->input_queue.records.count - member->cursor.index)
         return ERR_PROTOCOL;
     for (uint64_t i = 0; i < record->number; i++) {
         struct input_record input;
         uint64_t sequence;
-        int rc = feed->replication.backlog_error = backlog_read(feed, runner, member->cursor.index, &input, &sequence);
+        int rc = feed->replication.input_queue_error =
+            input_queue_read(feed, runner, member->cursor.index, &input, &sequence);
         if (rc != 0) return rc;
         cursor_take(member, input.number);
         runner_apply_input(runner, &input);

@@ -74,7 +74,7 @@ static inline bool evaluate(struct channel *channel, const struct connection_mes
     runner->data->logged_ms = now_ms;
     activity_begin(&runner->data->owner);
     bool is_started = bookmark->format != 0;
-    bool is_ready = is_started || !runner->is_stateful || pipeline_catch_up(pipeline, now_ms);
+    bool is_ready = is_started || !runner->has_feed || pipeline_catch_up(pipeline, now_ms);
     result.has_more =
         is_started && pipeline_seek(pipeline, channel->index, message->topic, message->payload, now_ms, *bookmark);
     if (LIKELY(is_ready && !is_started)) {

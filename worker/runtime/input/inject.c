@@ -50,7 +50,7 @@ static int resume(const struct runner *runner, struct injection *injection, stru
     return 0;
 }
 
-/* An injection normally waits for the input backlog, but not during a pause or a close. */
+/* An injection normally waits for the input queue, but not during a pause or a close. */
 static uint64_t event_time_ms(struct runner *runner)
 {
     const struct cursor *cursor = &runner->member->cursor;
@@ -65,7 +65,7 @@ bool runner_inject_slice(struct runner *runner, struct injection *injection)
         injection->counts.accepted = runner_remove_alarm(runner, injection->alarm_id, event_time_ms(runner));
         return true;
     }
-    struct text tag = runner->is_stateful ? text_builder_view(&injection->tag) : TEXT("");
+    struct text tag = runner->has_feed ? text_builder_view(&injection->tag) : TEXT("");
     if (injection_processed(injection->counts) == 0) injection->result = resume(runner, injection, tag);
     uint64_t i = injection_processed(injection->counts);
     if (injection->result != 0 || i >= injection->events_count) {

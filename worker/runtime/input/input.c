@@ -51,8 +51,7 @@ static bool process(struct channel *channel, const struct connection_message *me
     if (UNLIKELY(message->is_redundant)) return false;
     if (UNLIKELY(message->is_stored) && !needs_stored(channel, message)) return true;
     if (UNLIKELY(message->is_retained) && retained_is_outdated(channel, message)) return false;
-    if (runner->is_stateful && !channel->class->source->progress->advance(channel->data->progress, message))
-        return false;
+    if (runner->has_feed && !channel->class->source->progress->advance(channel->data->progress, message)) return false;
     seen_note(channel, message->topic, message->payload);
     if (UNLIKELY(message->is_retained)) seen_note_retained(channel, message);
     if (runner->is_carrier || UNLIKELY(runner_is_behind(runner))) {

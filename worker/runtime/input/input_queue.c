@@ -1,6 +1,7 @@
-/* The input backlog holds the inputs that arrive while an engine is paused, loads a table or cannot keep up
+/* The input queue holds the inputs that arrive while an engine is paused, loads a table or cannot keep up
  * (docs/internals/adr/0017-store-and-forward.md). A feed stores each input once, and every pipeline that is behind has
- * its own cursor. A primary, a standby and a replay all maintain the backlog and the cursors. cursor.c moves them. */
+ * its own cursor. A primary, a standby and a replay all maintain the input queue and the cursors. cursor.c moves them.
+ */
 #include "common/base/clock.h"
 #include "common/base/topic.h"
 #include "worker/runtime/runtime.h"
@@ -8,7 +9,7 @@
 #define COUNTED_RECORDS_MAX 16384u /* Per health check. */
 
 /* Precedes each input record. An update can renumber the channels, so the session identifies the source. */
-struct backlog_head {
+struct input_queue_head {
     uint64_t sequence;
     uint32_t session, address;
 };
@@ -27,9 +28,9 @@ static bool has_channel(const struct input_record *record)
 
 void cursor_start(struct member *member, uint64_t time_ms)
 {
-    const struct input_backlog *backlog = &member->feed->backlog;
+    const struct input_queue *input_queue = &member->feed->input_queue;
     if (member->cursor.is_behind) return;
-    member->cursor = (struct cursor){true, backlog->records.count, backlog->last, time_ms};
+    member->cursor = (struct cursor){true, input_queue->records.count, input_queue->last, time_ms};
     member->waiting.is_valid = false;
 }
 
@@ -41,9 +42,9 @@ void cursor_take(struct member *member, uint64_t time_ms)
     member->processed++;
 }
 
-void backlog_remove(struct feed *feed, struct queue_range range)
+void input_queue_remove(struct feed *feed, struct queue_range range)
 {
-    queue_remove(&feed->backlog.records, range.index, range.count);
+    queue_remove(&feed->input_queue.records, range.index, range.count);
     EACH_MEMBER (member, feed) {
         uint64_t passed = member->cursor.index > range.index ? member->cursor.index - range.index : 0;
         if (passed > range.count) passed = range.count;
@@ -55,16 +56,16 @@ void backlog_remove(struct feed *feed, struct queue_range range)
 void cursor_finish(struct member *member, bool has_caught_up)
 {
     struct feed *feed = member->feed;
-    uint64_t unneeded = feed->backlog.records.count;
+    uint64_t unneeded = feed->input_queue.records.count;
     bool is_any_behind = false;
     if (has_caught_up) member->cursor = (struct cursor){0};
     EACH_MEMBER (other, feed) {
         if (other->cursor.is_behind && other->cursor.index < unneeded) unneeded = other->cursor.index;
         is_any_behind |= other->cursor.is_behind != 0;
     }
-    if (unneeded > 0) backlog_remove(feed, (struct queue_range){0, unneeded});
-    /* A snapshot omits an unused backlog, so every copy must then start from 0. */
-    if (!is_any_behind) feed->backlog.last = 0;
+    if (unneeded > 0) input_queue_remove(feed, (struct queue_range){0, unneeded});
+    /* A snapshot omits an unused input queue, so every copy must then start from 0. */
+    if (!is_any_behind) feed->input_queue.last = 0;
 }
 
 /* ---- Logging ---- */
@@ -93,23 +94,23 @@ void member_log(struct member *member, struct input_record record)
 
 /* ---- Appending and reading ---- */
 
-void backlog_append(struct feed *feed, const struct input_record *record)
+void input_queue_append(struct feed *feed, const struct input_record *record)
 {
-    struct input_backlog *backlog = &feed->backlog;
-    struct backlog_head head = {.sequence = ++backlog->last};
+    struct input_queue *input_queue = &feed->input_queue;
+    struct input_queue_head head = {.sequence = ++input_queue->last};
     if (has_channel(record) && record->channel < feed->runner->channels_count) {
         head.session = session_hash(feed->runner->channels[record->channel]);
         head.address = feed->runner->channels[record->channel]->data->session.address;
     }
-    backlog->scratch.length = 0;
-    bytes_buffer_append(&backlog->scratch, &head, sizeof head);
-    input_record_write(&backlog->scratch, record);
-    uint32_t length = (uint32_t)backlog->scratch.length;
-    memcpy(queue_append(&backlog->records, record->number, length), backlog->scratch.data, length);
+    input_queue->scratch.length = 0;
+    bytes_buffer_append(&input_queue->scratch, &head, sizeof head);
+    input_record_write(&input_queue->scratch, record);
+    uint32_t length = (uint32_t)input_queue->scratch.length;
+    memcpy(queue_append(&input_queue->records, record->number, length), input_queue->scratch.data, length);
 }
 
 /* Prefers the same address, because a retired channel can have the session id of its successor. */
-static uint32_t find_channel(const struct runner *runner, const struct backlog_head *head)
+static uint32_t find_channel(const struct runner *runner, const struct input_queue_head *head)
 {
     uint32_t found = PROGRAM_NONE;
     for (uint32_t i = 0; i < runner->channels_count; i++) {
@@ -126,12 +127,12 @@ static uint32_t any_source(const struct runner *runner)
     return runner->inputs_count == 0 ? PROGRAM_NONE : runner->inputs[0].channel;
 }
 
-int backlog_read(struct feed *feed, const struct runner *runner, uint64_t index, struct input_record *out,
-                 uint64_t *sequence)
+int input_queue_read(struct feed *feed, const struct runner *runner, uint64_t index, struct input_record *out,
+                     uint64_t *sequence)
 {
     struct queue_record stored;
-    struct backlog_head head;
-    int rc = queue_read(&feed->backlog.records, index, &stored);
+    struct input_queue_head head;
+    int rc = queue_read(&feed->input_queue.records, index, &stored);
     if (rc != 0) return rc;
     if (!bytes_take(&stored.content, &head, sizeof head) || input_record_read(&stored.content, out) != INPUT_FOUND)
         return ERR_CORRUPT;
@@ -158,7 +159,7 @@ bool member_reads(const struct member *member, const struct input_record *record
     return member->number == 0 || member->runner == NULL || runner_match(member->runner, record->topic) != NULL;
 }
 
-uint64_t backlog_count_messages(struct member *member)
+uint64_t input_queue_count_messages(struct member *member)
 {
     struct message_count *count = &member->waiting;
     struct input_record record;
@@ -168,11 +169,11 @@ uint64_t backlog_count_messages(struct member *member)
         *count = (struct message_count){.is_valid = true,
                                         .processed = member->processed,
                                         .filters_hash = member->filters_hash,
-                                        .end = member->feed->backlog.records.count - member->cursor.index};
+                                        .end = member->feed->input_queue.records.count - member->cursor.index};
         if (!member->runner->data->is_paused) return count->end; /* The cursor is probably still moving. */
     }
     for (uint32_t i = 0; i < COUNTED_RECORDS_MAX && count->next < count->end; i++, count->next++) {
-        if (backlog_read(member->feed, NULL, member->cursor.index + count->next, &record, &sequence) != 0) break;
+        if (input_queue_read(member->feed, NULL, member->cursor.index + count->next, &record, &sequence) != 0) break;
         count->messages += member_reads(member, &record);
     }
     return count->messages + count->end - count->next;
@@ -181,7 +182,7 @@ uint64_t backlog_count_messages(struct member *member)
 /* ---- Discards ---- */
 
 /* An unreadable record counts as a message. */
-void backlog_count_losses(struct feed *feed, struct queue_range range, struct bytes_buffer *out)
+void input_queue_count_losses(struct feed *feed, struct queue_range range, struct bytes_buffer *out)
 {
     size_t bytes = feed->members_count * sizeof(uint64_t);
     uint64_t *counts = memset(bytes_buffer_reserve(out, bytes), 0, bytes), sequence;
@@ -189,7 +190,7 @@ void backlog_count_losses(struct feed *feed, struct queue_range range, struct by
     bool is_readable = true;
     out->length += bytes;
     for (uint64_t index = range.index; index < range.index + range.count; index++) {
-        is_readable = is_readable && backlog_read(feed, NULL, index, &record, &sequence) == 0;
+        is_readable = is_readable && input_queue_read(feed, NULL, index, &record, &sequence) == 0;
         EACH_MEMBER (member, feed)
             counts[member->number] += member->cursor.is_behind && member->cursor.index <= index &&
                                       (!is_readable || member_reads(member, &record));
@@ -198,17 +199,17 @@ void backlog_count_losses(struct feed *feed, struct queue_range range, struct by
 
 /* ---- Snapshots ---- */
 
-void backlog_write(const struct feed *feed, struct bytes_buffer *out)
+void input_queue_write(const struct feed *feed, struct bytes_buffer *out)
 {
-    bytes_buffer_append(out, &feed->backlog.last, sizeof feed->backlog.last);
+    bytes_buffer_append(out, &feed->input_queue.last, sizeof feed->input_queue.last);
     bytes_buffer_append(out, &feed->own.cursor, sizeof feed->own.cursor);
-    queue_write(&feed->backlog.records, out);
+    queue_write(&feed->input_queue.records, out);
 }
 
-bool backlog_load(struct feed *feed, struct bytes in)
+bool input_queue_load(struct feed *feed, struct bytes in)
 {
     struct cursor *cursor = &feed->own.cursor;
-    return bytes_take(&in, &feed->backlog.last, sizeof feed->backlog.last) && bytes_take(&in, cursor, sizeof *cursor) &&
-           cursor->time_ms <= CLOCK_MS_MAX && queue_load(&feed->backlog.records, in) &&
-           cursor->index <= feed->backlog.records.count;
+    return bytes_take(&in, &feed->input_queue.last, sizeof feed->input_queue.last) &&
+           bytes_take(&in, cursor, sizeof *cursor) && cursor->time_ms <= CLOCK_MS_MAX &&
+           queue_load(&feed->input_queue.records, in) && cursor->index <= feed->input_queue.records.count;
 }

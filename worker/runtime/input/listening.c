@@ -14,7 +14,7 @@ static void record_idle_time(struct runner *runner, uint64_t now_ms)
 {
     if (!runner_is_open(runner) || runner_is_closing(runner) || !pipeline_needs_listening(runner->pipeline)) return;
     struct listening *listening = &runner->data->listening;
-    uint64_t progress = runner_is_behind(runner) ? runner->feed->backlog.last : runner->data->logged_ms;
+    uint64_t progress = runner_is_behind(runner) ? runner->feed->input_queue.last : runner->data->logged_ms;
     if (listening->progress != progress) {
         listening->progress = progress;
         listening->progress_ms = now_ms;

@@ -18,7 +18,7 @@ static void submit(struct runner *runner, struct input_record record)
     feed_broadcast(runner->feed, record);
 }
 
-/* The engine must not change within a message or during a pause, but the input backlog can. */
+/* The engine must not change within a message or during a pause, but the input queue can. */
 static bool accepts_changes(const struct runner *runner)
 {
     const struct runner_data *data = runner->data;
@@ -150,7 +150,7 @@ void timekeeping_queue_clock(struct runner *runner)
 static void track_sources(struct runner *runner, enum pipeline_listening state)
 {
     struct timekeeping *time = &runner->feed->time;
-    bool needs_listening = runner->is_carrier || (runner->is_stateful && pipeline_needs_listening(runner->pipeline));
+    bool needs_listening = runner->is_carrier || (runner->has_feed && pipeline_needs_listening(runner->pipeline));
     time->tracked_count = 0;
     for (uint32_t i = 0; i < runner->channels_count; i++) {
         const struct channel *channel = runner->channels[i];
@@ -202,7 +202,7 @@ void timekeeping_start(struct runner *runner)
         return;
     }
     read_clocks(&time->monotonic_ms, &time->wall_ms);
-    time->has_restarted = !runner->is_stateful;
+    time->has_restarted = !runner->has_feed;
     for (uint32_t i = 0; i < runner->channels_count; i++) runner->channels[i]->data->listening.is_tracked = false;
     track_sources(runner, PIPELINE_NOT_LISTENING);
     if (must_queue_inputs(runner)) member_fall_behind(runner->member, time->wall_ms);

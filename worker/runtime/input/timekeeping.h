@@ -14,8 +14,8 @@
 struct channel_listening { /* Times are monotonic. */
     bool is_tracked; /* The channel has inputs, and the program depends on listening. */
     enum pipeline_listening observed;
-    enum pipeline_listening applied; /* The last state that was passed to the engine or to the input backlog. */
-    bool is_in_gap; /* No message has been processed since a gap in the input backlog. */
+    enum pipeline_listening applied; /* The last state that was passed to the engine or to the input queue. */
+    bool is_in_gap; /* No message has been processed since a gap in the input queue. */
     uint64_t until_ms; /* When `observed` expires. */
     uint64_t ping_at_ms;
     uint64_t logged_pause_ms; /* Start of the current pause if it was logged, otherwise 0. */
@@ -46,5 +46,5 @@ void timekeeping_on_partitions(void *self,
                                struct partition_report report); /* Implements connection_events.on_partitions. */
 /* Returns the engine's current wall-clock time without side effects. It excludes steps that are not yet applied. */
 uint64_t timekeeping_peek(const struct runner *runner);
-/* Makes the runner fall behind, and adds the current time to the input backlog. */
+/* Makes the runner fall behind, and adds the current time to the input queue. */
 void timekeeping_queue_clock(struct runner *runner);

@@ -38,7 +38,7 @@ struct sources { /* What one version of a program reads. */
     struct subscription items[];
 };
 
-struct log_position {
+struct file_position {
     uint32_t file; /* Index into history_reader.files. */
     struct journal_reader *journal; /* NULL between two files. */
     struct bytes_buffer block;
@@ -61,7 +61,7 @@ struct history_reader {
     struct text_builder directory;
     struct history_file *files;
     uint32_t files_count, first_file; /* Reading starts at `first_file`. */
-    struct log_position main, scout;
+    struct file_position main, scout;
     enum reader_phase phase;
     bool has_scouted_retained;
     uint64_t scouted; /* The number of records that the scout has sent and `main` has not passed yet. */
@@ -69,7 +69,7 @@ struct history_reader {
     struct history_position run_start; /* From here on, the log has been continuous and has included the pipeline. */
     uint64_t run_start_ms;
     uint64_t begin_ms, last_ms; /* The start of the covered period, and the newest time in the log so far. */
-    bool is_behind; /* At `main`, the pipeline takes its inputs from the input backlog. */
+    bool is_behind; /* At `main`, the pipeline takes its inputs from the input queue. */
     uint64_t cursor_ms; /* When the pipeline last fell behind. */
     /* The snapshot that is being sent, the number of its bytes that have been sent, and its last record. */
     struct bytes_buffer snapshot;
@@ -310,7 +310,7 @@ static bool is_change(const struct input_record *record, enum member_change chan
 }
 
 /* True for the pipeline's records that take effect at its cursor, and so before the inputs that are queued. */
-static bool skips_backlog(const struct log_position *at, const struct input_record *record)
+static bool skips_input_queue(const struct file_position *at, const struct input_record *record)
 {
     enum input_kind kind = record->kind;
     return record->member == at->member &&
@@ -369,7 +369,7 @@ static struct journal_reader *open_file(const struct history_reader *r, uint32_t
 /* Places the scout at the main position. */
 static void start_scout(struct history_reader *r, enum reader_phase phase)
 {
-    struct log_position *scout = &r->scout;
+    struct file_position *scout = &r->scout;
     struct bytes_buffer block = scout->block;
     struct journal_reader *journal = scout->journal;
     if (!r->has_begun || (phase == READER_SCOUTING && r->scouted > 0)) return;
@@ -405,7 +405,7 @@ static bool start_earlier(struct history_reader *r)
 }
 
 /* Finds the pipeline in the snapshot that starts a file. Returns false if that is unreadable. */
-static bool read_snapshot(struct history_reader *r, struct log_position *at, bool is_compared)
+static bool read_snapshot(struct history_reader *r, struct file_position *at, bool is_compared)
 {
     OWNED(bytes_buffer) block = {0};
     struct input_record state;
@@ -444,7 +444,7 @@ static bool read_snapshot(struct history_reader *r, struct log_position *at, boo
     return true;
 }
 
-static void leave_file(struct history_reader *r, struct log_position *at, bool is_damaged)
+static void leave_file(struct history_reader *r, struct file_position *at, bool is_damaged)
 {
     journal_reader_free(at->journal);
     at->journal = NULL;
@@ -455,7 +455,7 @@ static void leave_file(struct history_reader *r, struct log_position *at, bool i
 }
 
 /* A compacted file repeats the end of its predecessor. The index of the state shows whether a file is missing. */
-static void enter_file(struct history_reader *r, struct log_position *at)
+static void enter_file(struct history_reader *r, struct file_position *at)
 {
     uint64_t copied_bytes = r->files[at->file].copied_bytes;
     bool is_compared = at->index != UINT64_MAX && !at->is_damaged;
@@ -473,7 +473,7 @@ static void enter_file(struct history_reader *r, struct log_position *at)
 }
 
 /* Returns ERR_BUSY if it has only moved to the next block or file, and ERR_NOT_FOUND at the end of the history. */
-static int next_record(struct history_reader *r, struct log_position *at, struct input_record *out)
+static int next_record(struct history_reader *r, struct file_position *at, struct input_record *out)
 {
     if (at->journal == NULL) {
         if (at->file == r->files_count) return ERR_NOT_FOUND;
@@ -495,7 +495,7 @@ static int next_record(struct history_reader *r, struct log_position *at, struct
 
 /* ---- Selecting the pipeline's records ---- */
 
-static void follow_program(struct history_reader *r, struct log_position *at, const struct input_record *record)
+static void follow_program(struct history_reader *r, struct file_position *at, const struct input_record *record)
 {
     if (record->kind != INPUT_PROGRAM || record->member != at->member) return;
     at->sources = sources_of(r, record->payload);
@@ -504,7 +504,7 @@ static void follow_program(struct history_reader *r, struct log_position *at, co
 
 static void step_scout(struct history_reader *r)
 {
-    struct log_position *at = &r->scout;
+    struct file_position *at = &r->scout;
     struct input_record record;
     int rc = next_record(r, at, &record);
     if (rc == ERR_BUSY && at->member == r->main.member) return;
@@ -516,7 +516,7 @@ static void step_scout(struct history_reader *r)
         return;
     }
     follow_program(r, at, &record);
-    if (!skips_backlog(at, &record)) return;
+    if (!skips_input_queue(at, &record)) return;
     if (is_change(&record, MEMBER_RETAINED) != (r->phase == READER_SCOUTING_RETAINED)) {
         r->has_scouted_retained |= r->phase == READER_SCOUTING;
         return;
@@ -527,7 +527,7 @@ static void step_scout(struct history_reader *r)
 
 static void follow_cursor(struct history_reader *r, const struct input_record *record)
 {
-    struct log_position *at = &r->main;
+    struct file_position *at = &r->main;
     bool is_added = is_change(record, MEMBER_ADDED) && text_is(record->topic, r->query.pipeline_id);
     if (is_added) {
         at->member = record->member;
@@ -561,12 +561,12 @@ static void end_with_files(struct history_reader *r)
 
 static void select_record(struct history_reader *r, const struct input_record *record)
 {
-    const struct log_position *at = &r->main;
-    if (skips_backlog(at, record) && r->scouted > 0)
+    const struct file_position *at = &r->main;
+    if (skips_input_queue(at, record) && r->scouted > 0)
         r->scouted--;
     else if (at->member == NO_MEMBER || at->sources == NULL || (record->is_unqueued && r->is_behind))
         return;
-    else if (skips_backlog(at, record))
+    else if (skips_input_queue(at, record))
         put_at_cursor(r, at->sources, record);
     else if (record->kind == INPUT_MESSAGE)
         put_message(r, at->sources, record);
@@ -651,7 +651,7 @@ bool history_reader_next(struct history_reader *r, struct bytes_buffer *out)
     return r->phase != READER_ENDED;
 }
 
-static void position_free(struct log_position *at)
+static void position_free(struct file_position *at)
 {
     journal_reader_free(at->journal);
     bytes_buffer_free(&at->block);

@@ -110,7 +110,7 @@ static bool check_active(struct runner *runner, uint64_t now_ns)
 }
 static bool copy_state(struct tracer *t)
 {
-    if (!t->runner->is_stateful) return true;
+    if (!t->runner->has_feed) return true;
     if (pipeline_memory_bytes(t->runner->pipeline) > STATE_BYTES_MAX) return false;
     t->state.length = 0;
     pipeline_write_state(t->runner->pipeline, &t->state);
@@ -233,7 +233,7 @@ __attribute__((noinline)) static void explain_message(struct runner *runner, con
 void trace_message(struct runner *runner, const struct channel *channel, const struct connection_message *message,
                    uint64_t now_ms)
 {
-    /* A message from the input backlog or from a carrier has no time of receipt. */
+    /* A message from the input queue or from a carrier has no time of receipt. */
     uint64_t now_ns = message->received_ns != 0 ? message->received_ns : clock_monotonic_ns();
     if (has_budget(runner->data->tracer, now_ns)) explain_message(runner, channel, message, now_ms, now_ns);
 }

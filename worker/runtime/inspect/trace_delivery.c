@@ -90,7 +90,7 @@ void trace_delivery_on_output(struct runner *runner, const struct pipeline_outpu
     if (d->count == FOLLOWED_MAX || !preview_budget_take(is_timed ? &d->of_timers : &d->of_inputs, runner)) return;
 
     struct followed *followed = &d->followed[d->count++];
-    *followed = (struct followed){.id_count = runner->is_stateful ? runner->data->last_output_id.count + 1 : 0,
+    *followed = (struct followed){.id_count = runner->has_feed ? runner->data->last_output_id.count + 1 : 0,
                                   .content_hash = hash_content(output->topic, output->payload),
                                   .since_ms = now_ms};
     struct json_writer w = json_writer_of(&followed->json);

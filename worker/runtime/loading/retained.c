@@ -80,16 +80,16 @@ static struct text message_key(const struct input_record *record, struct text_bu
     return text_builder_view(key);
 }
 
-/* Collects the messages that the carrier has received, because the input backlog delivers them. An input
+/* Collects the messages that the carrier has received, because the input queue delivers them. An input
  * before the position of the fetch does not count, because another value may have followed it. */
 static void find_queued(struct runner *runner, struct map *queued)
 {
     OWNED(text_builder) key = {0};
     const struct cursor *cursor = &runner->member->cursor;
-    uint64_t end = runner->feed->backlog.records.count, sequence;
+    uint64_t end = runner->feed->input_queue.records.count, sequence;
     uint64_t index = end - cursor->index > COMPARED_INPUTS_MAX ? end - COMPARED_INPUTS_MAX : cursor->index;
     struct input_record record;
-    while (index < end && backlog_read(runner->feed, NULL, index++, &record, &sequence) == 0) {
+    while (index < end && input_queue_read(runner->feed, NULL, index++, &record, &sequence) == 0) {
         if (sequence <= runner->data->retained.after || !member_reads(runner->member, &record)) continue;
         (void)topic_set_add(&seen_of(runner)->topics, record.topic);
         (void)map_put(queued, message_key(&record, &key), runner);
@@ -131,7 +131,7 @@ static void log_slice(struct runner *runner)
             continue;
         record.kind = INPUT_RETAINED;
         record.is_retained = true;
-        record.position.offset = retained->is_first_batch ? retained->after : runner->feed->backlog.last;
+        record.position.offset = retained->is_first_batch ? retained->after : runner->feed->input_queue.last;
         input_record_write(&slice, &record);
     }
     if (slice.length > 0) {
@@ -155,7 +155,7 @@ static bool step_fetch(struct runner *runner)
     uint64_t now_ms = uv_now(&runner->thread->loop);
     /* A message that the broker has queued for the carrier may be the same as a fetched one. */
     bool is_lagging =
-        channel_peer(runner_source(runner)) == NULL || (runner->feed->runner->data->health.backlog_samples & 1);
+        channel_peer(runner_source(runner)) == NULL || (runner->feed->runner->data->health.lag_samples & 1);
     if (retained->batch.length == 0 || (is_lagging && !retained->is_first_batch))
         retained->log_at_ms = now_ms + LIVE_COPY_MS;
     if (retained->is_first_batch) {
@@ -217,7 +217,7 @@ static void start_fetch(struct runner *runner, bool is_first)
         if (member->fetched == NULL) member_change(member, MEMBER_FETCHED, bytes_of("", 0));
         if (seen_of(runner)->phase == SEEN_CLOSED) seen_open(runner_source(runner), SEEN_MESSAGES, member->fetched);
         member_fall_behind(member, timekeeping_peek(runner));
-        if (!retained->is_first_batch) retained->after = is_first ? 0 : runner->feed->backlog.last;
+        if (!retained->is_first_batch) retained->after = is_first ? 0 : runner->feed->input_queue.last;
     } else {
         record_fetched(runner);
     }
@@ -301,7 +301,7 @@ bool retained_is_outdated(const struct channel *channel, const struct connection
         message->may_be_queued || (message->is_stored && !message->is_durable && !seen_has_retained(channel, message));
     bool may_be_live =
         own->cause == SUBSCRIBE_RESUMED_SESSION ? may_be_missed || (message->is_stored && !is_first) : !is_first;
-    bool needs_outputs = message->is_duplicate && !channel->runner->is_stateful;
+    bool needs_outputs = message->is_duplicate && !channel->runner->has_feed;
     return !may_be_live && !needs_outputs && topic_set_has(&seen->topics, message->topic);
 }
 

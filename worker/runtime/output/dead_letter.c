@@ -223,7 +223,7 @@ void runner_on_invalid_output(void *self, uint32_t connector, struct text topic,
 }
 
 /* Publishes the channel's queued dead letters. channel_on_refused cannot do this, because it may run inside a publish
- * call. Only the primary sees a refusal, so a stateful pipeline logs the dead letters before it settles the refused
+ * call. Only the primary sees a refusal, so a pipeline with a feed logs the dead letters before it settles the refused
  * outputs. A stateless pipeline relies on delaying the acknowledgements of the inputs. */
 static void channel_send_dead_letters(struct channel *channel)
 {
@@ -256,7 +256,7 @@ void channel_on_undelivered(void *self, const struct connection_publication *pub
 {
     struct runner *runner = ((const struct channel *)self)->runner;
     bool is_lost = false;
-    for (uint32_t i = 0; !runner_has_queues(runner) && i < runner->channels_count; i++)
+    for (uint32_t i = 0; !runner->has_feed && i < runner->channels_count; i++)
         is_lost |= runner->channels[i]->class->source != NULL && runner->channels[i]->class->source->acks_early;
     runner->data->outputs_undelivered += is_lost;
 }

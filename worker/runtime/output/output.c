@@ -15,7 +15,7 @@
  * among shards, or is still in use by a deposed primary. */
 void runner_start_series(struct runner *runner)
 {
-    if (!runner->is_stateful) return;
+    if (!runner->has_feed) return;
     uint64_t series = rng_next(&runner->thread->rng);
     runner->data->last_output_id = (struct output_id){.series = series};
     runner_log(runner, (struct input_record){.kind = INPUT_SERIES, .number = series});
@@ -26,9 +26,9 @@ void runner_start_series(struct runner *runner)
 void runner_publish(struct runner *runner, uint32_t channel_index, struct connection_publication *publication)
 {
     struct runner_data *data = runner->data;
-    bool is_own = !runner_has_queues(runner) && data->input != NULL && data->input->first == channel_index;
+    bool is_own = !runner->has_feed && data->input != NULL && data->input->first == channel_index;
     struct channel *channel = runner->channels[is_own ? data->input->index : channel_index];
-    if (!runner->is_stateful) {
+    if (!runner->has_feed) {
         channel_publish(channel, publication);
         return;
     }
@@ -112,7 +112,7 @@ void runner_flush(struct runner *runner)
         if (runner->data->has_dead_letters) runner_send_dead_letters(runner);
         for (uint32_t i = 0; i < runner->channels_count; i++) {
             struct channel *channel = runner->channels[i];
-            if (runner_has_queues(runner)) channel_send(channel);
+            if (runner->has_feed) channel_send(channel);
             if (channel->data->connection != NULL) channel->class->sink->flush(channel->data->connection);
         }
     } while (runner->data->has_dead_letters);
@@ -129,7 +129,7 @@ void channel_on_settled(struct channel *channel, uint32_t failed)
     /* The dead letters may already be committed. A successor would repeat them until the refusals are too. */
     if (failed > 0) replication_end_group(runner->replication);
     runner_release_acks(runner);
-    if (runner_has_queues(runner)) runner_flush(runner);
+    if (runner->has_feed) runner_flush(runner);
     if (failed > 0) {
         runner->data->errors_publish += failed;
         runner_publish_counts(runner);

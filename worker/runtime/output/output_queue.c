@@ -196,8 +196,8 @@ static void count_lost_inputs(struct feed *feed, struct bytes counts)
 bool runner_apply_discard(struct runner *runner, const struct input_record *record)
 {
     struct output_queue *queue = output_queue_of_record(runner, record);
-    if (queue == NULL && record->channel != BACKLOG_QUEUE) return false;
-    const struct queue *records = queue == NULL ? &runner->feed->backlog.records : &queue->records;
+    if (queue == NULL && record->channel != INPUT_QUEUE_INDEX) return false;
+    const struct queue *records = queue == NULL ? &runner->feed->input_queue.records : &queue->records;
     uint64_t from = record->position.offset, available = from < records->count ? records->count - from : 0;
     if (queue != NULL) {
         /* After an upgrade, the same inputs can give fewer outputs. */
@@ -205,7 +205,7 @@ bool runner_apply_discard(struct runner *runner, const struct input_record *reco
         runner->member->discards.outputs += record->number;
     } else {
         if (from > records->count || record->number > available) return false;
-        backlog_remove(runner->feed, (struct queue_range){from, record->number});
+        input_queue_remove(runner->feed, (struct queue_range){from, record->number});
         count_lost_inputs(runner->feed, record->payload);
     }
     return true;
@@ -218,12 +218,12 @@ void runner_log_discard(struct runner *runner, const struct input_record *record
     runner->member->last_discard = runner->replication->records;
 }
 
-void backlog_discard(struct feed *feed, struct queue_range range, const char *cause, const char *fix)
+void input_queue_discard(struct feed *feed, struct queue_range range, const char *cause, const char *fix)
 {
     OWNED(bytes_buffer) counts = {0};
-    backlog_count_losses(feed, range, &counts);
+    input_queue_count_losses(feed, range, &counts);
     runner_log_discard(feed->runner, &(struct input_record){.kind = INPUT_DISCARD,
-                                                            .channel = BACKLOG_QUEUE,
+                                                            .channel = INPUT_QUEUE_INDEX,
                                                             .position.offset = range.index,
                                                             .number = range.count,
                                                             .payload = bytes_buffer_view(&counts)});

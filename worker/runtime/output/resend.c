@@ -74,7 +74,7 @@ static bool has_delivered_part(const struct channel *channel)
 {
     const struct output_queue *queue = channel_queue(channel);
     struct alarm_resend *round = &channel->data->resend;
-    if (!runner_has_queues(channel->runner)) return !channel->class->sink->is_full(channel->data->connection);
+    if (!channel->runner->has_feed) return !channel->class->sink->is_full(channel->data->connection);
     /* A discard lowers the numbers. */
     if (round->last_number > output_queue_last_number(queue)) round->last_number = output_queue_last_number(queue);
     return queue->settled_number >= round->last_number;

@@ -115,18 +115,18 @@ static bool is_excess_tolerated(const struct feed *feed, uint64_t large_bytes)
                feed->runner->buffer_bytes + (large_bytes < excess_max ? large_bytes : excess_max);
 }
 
-/* Discards the oldest segment outside the send window from the largest queue, which may be the input backlog. Large
+/* Discards the oldest segment outside the send window from the largest queue, which may be the input queue. Large
  * outputs go before small ones. Returns false if there is no such segment. */
 static bool evict(struct feed *feed)
 {
     struct victim victim = {0};
     EACH_MEMBER (member, feed)
         if (member->runner != NULL) find_victim(member->runner, &victim);
-    const struct queue *inputs = &feed->backlog.records;
+    const struct queue *inputs = &feed->input_queue.records;
     struct queue_range oldest = queue_find_evictable(inputs, 0, victim_filter(feed->runner));
     if (oldest.count > 0 && queue_bytes(inputs) > victim.queue_bytes) {
-        backlog_discard(feed, oldest, "the buffer is full, so the oldest queued inputs were discarded",
-                        "resume the pipeline, or raise its buffer");
+        input_queue_discard(feed, oldest, "the buffer is full, so the oldest queued inputs were discarded",
+                            "resume the pipeline, or raise its buffer");
         return true;
     }
     /* A sink that keeps up frees the space of a burst soon. runner_queues_have_capacity limits the excess. */
@@ -207,8 +207,8 @@ void channel_settle_outputs(struct channel *channel)
     struct runner *runner = channel->runner;
     const struct connection *connection = channel->data->connection;
     struct output_queue *queue = channel_queue(channel);
-    if (queue == NULL || !runner->is_stateful) return;
-    if (!runner_has_queues(runner)) {
+    if (queue == NULL || !runner->has_feed) return;
+    if (!runner->has_feed) {
         if (connection->outbox != NULL) channel_commit(channel, connection->outbox->settled_number);
         return;
     }
@@ -231,7 +231,7 @@ static bool can_send(const struct channel *channel)
 {
     const struct output_queue *queue = channel_queue(channel);
     return queue->sent < committed_count(queue) && channel->data->connection != NULL &&
-           channel->data->phase < CHANNEL_CLOSING && !channel->runner->data->leaves_backlog &&
+           channel->data->phase < CHANNEL_CLOSING && !channel->runner->data->leaves_queued_outputs &&
            !channel->runner->replication->is_journal_stalled &&
            !channel->class->sink->is_full(channel->data->connection);
 }

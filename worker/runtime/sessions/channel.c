@@ -83,7 +83,7 @@ static void channel_connect(struct connect_permit *permit)
 static void channel_check_slow(struct channel *channel, uint64_t now_ms)
 {
     if (channel->data->slow_at_ms == 0 || channel->data->slow_at_ms > now_ms) return;
-    /* A session's backlog can arrive before on_subscribed. One message proves that the broker is reachable, so a later
+    /* A session's messages can arrive before on_subscribed. One message proves that the broker is reachable, so a later
      * pause must not make the coordinator move the pipeline. The connector's response_timeout_ms still limits the wait.
      */
     uint64_t attempt_started_ms = channel->data->slow_at_ms - SLOW_MS - channel->class->connect_delay_ms;
@@ -229,7 +229,7 @@ static void channel_log_takeover(struct channel *channel)
         log_quote("unless the pipeline has failed over, reserve the client id for the workers with a broker ACL"));
 }
 
-/* The session's record is needed to route its messages in the input backlog. */
+/* The session's record is needed to route its messages in the input queue. */
 void channel_report_if_finished(struct channel *channel)
 {
     bool is_open = channel->data->connection != NULL && channel->data->phase != CHANNEL_CLOSING;
@@ -547,9 +547,9 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .readers = channel->data->session.readers,
                                          .awaits_predecessors = runner->reshard.phase == RUN_RESHARD_WAITING,
                                          .epoch = runner->epoch,
-                                         .is_stateful = runner->is_stateful,
+                                         .has_feed = runner->has_feed,
                                          .has_shared_filter = source_session_is_shared(&channel->data->session),
-                                         .saves_outputs = runner->is_stateful,
+                                         .saves_outputs = runner->has_feed,
                                          .has_dead_letters = channel->outputs_dead_letter != NULL,
                                          .has_batching_sink = program_has_sink_with(runner->program, CONNECTOR_BATCHES),
                                          .name = channel->name,

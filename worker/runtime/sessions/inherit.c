@@ -299,7 +299,7 @@ void runner_inherit(struct runner *next, const struct runner *before, uint64_t s
         for (uint32_t i = 0; is_same_session && !before->is_retired && i < from->data->session.filters_count; i++)
             if (!has_filter(channel, &from->data->session.filters[i]))
                 mark_overlaps(next, from, &from->data->session.filters[i]);
-        if (is_same_session && !before->is_stateful && !channel->data->replaces_own_filter) inherit_seen(next, from);
+        if (is_same_session && !before->has_feed && !channel->data->replaces_own_filter) inherit_seen(next, from);
         for (uint32_t i = 0; i < from->data->session.filters_count; i++)
             source_session_add_previous_filter(&channel->data->session, from->data->session.filters[i].filter);
         for (uint32_t i = 0; i < from->data->session.previous_filters_count; i++)

@@ -228,7 +228,7 @@ void runner_end_alarms(struct runner *runner, const struct runner *next, uint64_
 
 int runner_rewind(struct runner *runner, const struct input_record *record)
 {
-    /* The inputs in the backlog are not missing. */
+    /* The inputs in the input queue are not missing. */
     uint64_t until_ms = runner->member->cursor.is_behind ? runner->member->cursor.time_ms : record->number;
     return pipeline_restore_checkpoint(runner->pipeline, record->payload, until_ms);
 }

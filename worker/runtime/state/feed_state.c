@@ -101,7 +101,7 @@ bool feed_find_place(struct bytes snapshot, struct text pipeline_id, struct stor
 
 static bool is_valid(const struct feed *feed, const struct cursor *cursor)
 {
-    return cursor->index <= feed->backlog.records.count && cursor->time_ms <= CLOCK_MS_MAX;
+    return cursor->index <= feed->input_queue.records.count && cursor->time_ms <= CLOCK_MS_MAX;
 }
 
 static int read_member(struct feed *feed, const struct stored_member *stored)

@@ -89,7 +89,7 @@ void reshard_init(struct runner *runner, const struct run_assignment *spec)
         if (reshard->phase == RUN_RESHARD_EXPORTING) data->has_session = false;
     }
     if (reshard->phase != RUN_RESHARD_WAITING) return;
-    runner->is_stateful = false;
+    runner->has_feed = false;
     runner->data->is_frozen = true;
 }
 

@@ -37,7 +37,7 @@ struct runner *saved_alarms_remove(struct runner *next, struct bytes snapshot, e
         log_failure(next, text_builder_cstr(&why));
         return NULL;
     }
-    runner_make_stateful(before);
+    runner_require_feed(before);
     standby_start(before->replication);
     start_series(before, next, state);
     before->data->logged_ms = clock_wall_ms();

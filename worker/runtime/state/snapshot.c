@@ -14,7 +14,7 @@ enum section_kind {
     SECTION_SUSPENDED = 7, /* A struct suspended_head, then the session id, the topic, the headers and the payload. */
     SECTION_STAGED = 9, /* A struct staged_head, then the staged result of a query. See tables.c. */
     SECTION_QUEUE = 10, /* One for each output queue that is not empty. They follow the channels. */
-    SECTION_BACKLOG = 11, /* The input backlog, unless no pipeline is behind. */
+    SECTION_INPUT_QUEUE = 11, /* The input queue, unless no pipeline is behind. */
     SECTION_SINK_POSITIONS = 12, /* See channel_write_positions. */
     SECTION_INJECTION_KEYS = 13, /* See injection_keys_write. */
     SECTION_DISCARDS = 14, /* A struct discard_totals, unless both are 0. */
@@ -25,9 +25,9 @@ enum section_kind {
 
 /* Increment a section's version when its layout changes. */
 static const uint32_t versions[] = {
-    [SECTION_ENGINE] = 1,         [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,  [SECTION_UNVERIFIED] = 1,
-    [SECTION_SUSPENDED] = 2,      [SECTION_STAGED] = 1,    [SECTION_QUEUE] = 1,    [SECTION_SINK_POSITIONS] = 1,
-    [SECTION_INJECTION_KEYS] = 1, [SECTION_BACKLOG] = 2,   [SECTION_DISCARDS] = 1, [SECTION_MEMBERS] = 1,
+    [SECTION_ENGINE] = 1,         [SECTION_OUTPUT_ID] = 1,   [SECTION_CHANNEL] = 2,  [SECTION_UNVERIFIED] = 1,
+    [SECTION_SUSPENDED] = 2,      [SECTION_STAGED] = 1,      [SECTION_QUEUE] = 1,    [SECTION_SINK_POSITIONS] = 1,
+    [SECTION_INJECTION_KEYS] = 1, [SECTION_INPUT_QUEUE] = 2, [SECTION_DISCARDS] = 1, [SECTION_MEMBERS] = 1,
     [SECTION_ALARM_PROGRAM] = 1,  [SECTION_SEEN] = 1,
 };
 
@@ -162,8 +162,8 @@ static void write_queues(struct bytes_buffer *out, const struct runner *runner)
     if (runner->is_member) return;
     EACH_MEMBER (member, runner->feed) is_any_behind |= member->cursor.is_behind != 0;
     if (!is_any_behind) return;
-    size_t body_at = begin_section(out, SECTION_BACKLOG);
-    backlog_write(runner->feed, out);
+    size_t body_at = begin_section(out, SECTION_INPUT_QUEUE);
+    input_queue_write(runner->feed, out);
     end_section(out, body_at);
 }
 
@@ -176,7 +176,7 @@ static void write_runtime(const struct runner *runner, bool has_queues, struct b
     for (uint32_t i = 0; i < runner->channels_count; i++) write_positions(out, runner->channels[i]);
     for (uint32_t i = 0; i < runner->channels_count; i++) write_seen(out, runner->channels[i]);
     write_keys(out, &runner->data->injection_keys);
-    if (runner->is_stateful && runner->data->suspended.channel != NULL) write_suspended(out, &runner->data->suspended);
+    if (runner->has_feed && runner->data->suspended.channel != NULL) write_suspended(out, &runner->data->suspended);
 }
 
 static void write_alarm_program(struct bytes_buffer *out, const struct runner *runner)
@@ -304,7 +304,7 @@ static bool read_section(struct runner *runner, enum section_kind kind, struct b
     switch (kind) {
     case SECTION_OUTPUT_ID: return bytes_take(&body, &runner->data->last_output_id, sizeof(struct output_id));
     case SECTION_QUEUE: return output_queue_read(runner, body);
-    case SECTION_BACKLOG: return !runner->is_member && backlog_load(runner->feed, body);
+    case SECTION_INPUT_QUEUE: return !runner->is_member && input_queue_load(runner->feed, body);
     case SECTION_DISCARDS: return bytes_take(&body, &runner->member->discards, sizeof(struct discard_totals));
     case SECTION_CHANNEL: return read_channel(runner, body);
     case SECTION_SUSPENDED: return read_suspended(runner, body);
@@ -464,10 +464,11 @@ bool snapshot_engine_state(struct bytes snapshot, struct bytes *out)
 
 bool snapshot_has_queued_records(struct bytes snapshot)
 {
-    return find_section(snapshot, SECTION_QUEUE).length > 0 || find_section(snapshot, SECTION_BACKLOG).length > 0;
+    return find_section(snapshot, SECTION_QUEUE).length > 0 || find_section(snapshot, SECTION_INPUT_QUEUE).length > 0;
 }
 
 bool snapshot_has_pending_inputs(struct bytes snapshot)
 {
-    return find_section(snapshot, SECTION_BACKLOG).length > 0 || find_section(snapshot, SECTION_SUSPENDED).length > 0;
+    return find_section(snapshot, SECTION_INPUT_QUEUE).length > 0 ||
+           find_section(snapshot, SECTION_SUSPENDED).length > 0;
 }

@@ -131,7 +131,7 @@ TEST(many_streams_on_one_input_do_not_allocate)
         "v > 50",       "v > 95.0",      "v < 25.5",   "s == \"value 3\"", "v < 10 and o.w == 1", "v <= 5 or s is null",
         "not (v == 7)", "o.w in [1, 2]", "v * 2 > 90", "len(s) > 3"};
     struct text_builder source = {0};
-    for (unsigned i = 0; i < 40; i++) { /* Use enough streams to enable the feed index. */
+    for (unsigned i = 0; i < 40; i++) { /* Use enough streams to enable the consumer index. */
         char operators[96];
         snprintf(operators, sizeof operators, ".where(%s)%s", conditions[i % ARRAY_COUNT(conditions)],
                  i % 4 == 3 ? ".emit(v: v, s: s)" : "");

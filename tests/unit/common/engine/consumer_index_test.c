@@ -1,5 +1,5 @@
-/* Tests that the feed index skips only streams whose condition is false. Each condition `c` is compared with `(c) ==
- * true`, which is equivalent but never indexed. */
+/* Tests that the consumer index skips only streams whose condition is false. Each condition `c` is compared with `(c)
+ * == true`, which is equivalent but never indexed. */
 #include "common/base/err.h"
 #include "common/base/rng.h"
 #include "common/vpl/program/program.h"
@@ -49,7 +49,7 @@ static struct pipeline *load(struct program **program, struct rng rng, bool is_i
     return pipeline;
 }
 
-TEST(feed_index_does_not_change_outputs)
+TEST(consumer_index_does_not_change_outputs)
 {
     static const char *const values[] = {"7",
                                          "7.0",

@@ -370,18 +370,18 @@ static void dump_input(const struct program *p, const struct program_input *inpu
     dump_condition(p, input->code, input->predicate, out);
 }
 
-static void dump_feeds(const struct program *p, const char *what, const struct program_feed *feeds, uint32_t count,
-                       struct text_builder *out)
+static void dump_consumers(const struct program *p, const char *what, const struct program_consumer *consumers,
+                           uint32_t count, struct text_builder *out)
 {
     if (count > 0) text_append_format(out, " %s", what);
     for (uint32_t i = 0; i < count; i++)
-        text_append_format(out, " %.*s.%u", TEXT_ARGS(p->streams[feeds[i].stream].name), feeds[i].input);
+        text_append_format(out, " %.*s.%u", TEXT_ARGS(p->streams[consumers[i].stream].name), consumers[i].input);
 }
 
 static void dump_stream(const struct program *p, const struct program_stream *stream, struct text_builder *out)
 {
     text_append_format(out, "stream %.*s%s", TEXT_ARGS(stream->name), stream->is_terminal ? " terminal" : "");
-    dump_feeds(p, "feeds", stream->consumers, stream->consumers_count, out);
+    dump_consumers(p, "feeds", stream->consumers, stream->consumers_count, out);
     dump_reads(p, &stream->reads, out);
     for (uint32_t i = 0; i < stream->inputs_count; i++) dump_input(p, &stream->inputs[i], out);
     for (uint32_t i = 0; i < stream->operators_count; i++) dump_operator(p, &stream->operators[i], out);
@@ -415,10 +415,10 @@ void program_dump(const struct program *p, struct text_builder *out)
         dump_code(p, function->code, out);
     }
     for (uint32_t i = 0; i < p->types_count; i++) {
-        if (p->types[i].feeds_count == 0) continue; /* No stream reads this type. */
+        if (p->types[i].consumers_count == 0) continue; /* No stream reads this type. */
         text_append_format(out, "type %.*s%s%s", TEXT_ARGS(p->types[i].name),
                            p->types[i].is_declared ? " declared" : "", p->types[i].has_from ? " from" : "");
-        dump_feeds(p, "feeds", p->types[i].feeds, p->types[i].feeds_count, out);
+        dump_consumers(p, "feeds", p->types[i].consumers, p->types[i].consumers_count, out);
         dump_reads(p, &p->types[i].reads, out);
     }
     for (uint32_t i = 0; i < p->streams_count; i++) dump_stream(p, &p->streams[i], out);

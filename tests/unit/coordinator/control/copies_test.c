@@ -233,7 +233,7 @@ TEST(a_stateless_pipeline_does_not_release_the_copy_of_another_cluster)
     instance->copies.released_on_disk = 1;
     CHECK_INT(world_join(&w, "w3", 1), 0);
     CHECK(copy_is_released(w.control, control_worker(w.control, "w3"), &copy));
-    instance->is_stateful = false;
+    instance->has_feed = false;
     CHECK(!copy_is_released(w.control, control_worker(w.control, "w3"), &copy));
     world_free(&w);
 }

@@ -252,7 +252,7 @@ int world_report_sink_down(struct world *w, const struct instance *instance)
     report->error = command_text(cmd, TEXT("away"));
     report->connector = command_text(cmd, TEXT("db"));
     report->claim = RUN_CLAIM_PROCESSING;
-    report->is_stateful = true;
+    report->has_feed = true;
     return world_apply(w, cmd);
 }
 
@@ -281,7 +281,7 @@ int world_report_server(struct world *w, const struct instance *instance, enum r
     struct command *cmd = world_command(w, COMMAND_REPORTED);
     struct command_report *report =
         one_report(cmd, instance->copies.primary.worker, instance->pipeline_id, instance_next(instance)->epoch, state);
-    report->is_stateful = strcmp(instance_program_at(instance, report->epoch).pipeline->source, "s0") != 0;
+    report->has_feed = strcmp(instance_program_at(instance, report->epoch).pipeline->source, "s0") != 0;
     report->claim = state == RUN_STALE ? RUN_CLAIM_NO_COPY : RUN_CLAIM_NONE;
     report->standby = standby;
     report->standby_lost = standby_lost;
@@ -296,7 +296,7 @@ int world_claim(struct world *w, enum run_claim claim)
     struct command_report *report = one_report(cmd, next->worker->id, instance->pipeline_id, next->epoch,
                                                claim == RUN_CLAIM_READY ? RUN_STARTING : RUN_STALE);
     report->claim = claim;
-    report->is_stateful = true;
+    report->has_feed = true;
     return world_apply(w, cmd);
 }
 

@@ -140,7 +140,7 @@ static void report_with_state(struct world *world, const char *worker, const cha
         .worker_id = command_text(c, text_of(worker)),
         .epoch = epoch,
         .state = state,
-        .is_stateful = has_state,
+        .has_feed = has_state,
         .has_state = has_state,
         .standby = standby,
         .pipeline_id =

@@ -116,7 +116,7 @@ TEST(higher_epoch_restarts_the_pipeline_and_old_reports_are_dropped)
 TEST(state_needs_a_handover_until_the_pipeline_stops)
 {
     struct run *run = running();
-    struct run_report report = {.pipeline_id = "p", .epoch = 2, .state = RUN_RUNNING, .is_stateful = true};
+    struct run_report report = {.pipeline_id = "p", .epoch = 2, .state = RUN_RUNNING, .has_feed = true};
     CHECK_INT(session_get_view(run->session).instances_with_state, 0);
     run_event(run, (struct session_event){.kind = SESSION_INSTANCE, .report = &report});
     run_frame(run, 1, ASSIGN("6", ASSIGNMENT("p", "3")));
@@ -132,7 +132,7 @@ TEST(state_needs_a_handover_until_the_pipeline_stops)
 TEST(stop_of_a_stateful_pipeline_is_part_of_its_handover)
 {
     struct run *run = running();
-    struct run_report report = {.pipeline_id = "p", .epoch = 2, .state = RUN_RUNNING, .is_stateful = true};
+    struct run_report report = {.pipeline_id = "p", .epoch = 2, .state = RUN_RUNNING, .has_feed = true};
     run_event(run, (struct session_event){.kind = SESSION_INSTANCE, .report = &report});
     CHECK(!session_get_view(run->session).is_handing_over);
     run_frame(run, 1, REVOKE("6", "p", "2"));

@@ -31,7 +31,7 @@ static void on_state(void *self, const struct run_report *report, bool needs_con
     (void)snprintf(rig->error, sizeof rig->error, "%s", report->error == NULL ? "" : report->error);
     if (report->state_lost != NULL) (void)snprintf(rig->state_lost, sizeof rig->state_lost, "%s", report->state_lost);
     if (report->sessions != NULL && strcmp(report->pipeline_id, "p1") == 0) record_sessions(rig, report);
-    bool is_first_state = report->is_stateful && rig->origin.epoch == 0;
+    bool is_first_state = report->has_feed && rig->origin.epoch == 0;
     if (rig->grants_claims && (is_first_state || report->claim == RUN_CLAIM_READY)) {
         struct run_origin origin = {.epoch = report->epoch, .generation = report->epoch, .is_local = true};
         if (strcmp(report->pipeline_id, "p1") == 0) rig->origin = origin;
