@@ -117,9 +117,9 @@ function(perun_library name folder)
   endif()
 endfunction()
 
-# Embeds api/openapi.json of the calling folder in the C file `source`.
-function(perun_embed_openapi source)
-  set(document ${CMAKE_CURRENT_SOURCE_DIR}/api/openapi.json)
+# Embeds the OpenAPI document of `daemon` in the C file `source`.
+function(perun_embed_openapi daemon source)
+  set(document ${PROJECT_SOURCE_DIR}/docs/reference/api/${daemon}.openapi.json)
   set_source_files_properties(${source} PROPERTIES
     OBJECT_DEPENDS ${document} COMPILE_DEFINITIONS "PERUN_OPENAPI=\"${document}\"")
 endfunction()

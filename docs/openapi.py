@@ -350,4 +350,7 @@ def format_json(value, levels):
 
 
 def documents():
-    return [(f"{daemon}/api/openapi.json", format_json(document(daemon), 3) + "\n") for daemon in ROUTE_COLUMNS]
+    return [
+        (f"docs/reference/api/{daemon}.openapi.json", format_json(document(daemon), 3) + "\n")
+        for daemon in ROUTE_COLUMNS
+    ]

@@ -25,7 +25,7 @@ def test_coordinator_and_worker_serve_their_openapi_documents(cluster):
     for role, api in (("coordinator", cluster.api()), ("worker", cluster.workers[0].api)):
         response = api.get("/api/v1/openapi.json")
         assert response.status == 200 and response.headers["content-type"] == "application/json"
-        assert response.json == json.loads((ROOT / role / "api/openapi.json").read_text())
+        assert response.json == json.loads((ROOT / f"docs/reference/api/{role}.openapi.json").read_text())
         assert response.json["info"]["version"] == api.get("/health").json["version"]
 
 

@@ -29,7 +29,7 @@ def strict(node):
 
 class Contract:
     def __init__(self, role):
-        document = json.loads((ROOT / role / "api/openapi.json").read_text(), object_hook=strict)
+        document = json.loads((ROOT / f"docs/reference/api/{role}.openapi.json").read_text(), object_hook=strict)
         self.resolver = jsonschema.RefResolver("", document)
         self.paths = [
             (re.compile(re.sub(r"\{\w+\}", "[^/]+", path.replace(".", r"\."))), operations)
@@ -82,4 +82,4 @@ def check(method, path, response):
     problem = contract(role).problem(method, path, response)
     assert (
         not problem
-    ), f"{method} {path}: response {response.status} does not match {role}/api/openapi.json: {problem} (see docs/openapi.yaml)"
+    ), f"{method} {path}: response {response.status} does not match {role}.openapi.json: {problem} (see docs/openapi.yaml)"
