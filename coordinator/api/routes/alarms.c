@@ -4,6 +4,7 @@
 #include "common/base/mem.h"
 #include "common/json/alarm_page.h"
 #include "coordinator/api/handler.h"
+#include "coordinator/api/routes/alarms.h"
 #include "coordinator/api/worker_calls/inspect.h"
 #include "coordinator/control/state/health.h"
 #include "coordinator/control/state/sharing.h"

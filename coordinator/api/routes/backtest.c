@@ -7,6 +7,8 @@
 #include "common/model/state_budget.h"
 #include "common/history/stream.h"
 #include "coordinator/api/handler.h"
+#include "coordinator/api/routes/events.h"
+#include "coordinator/api/routes/trial.h"
 #include "coordinator/api/worker_calls/input_history.h"
 
 #define RUN_S_MAX 3600u /* Ends a backtest whose program is too slow for the period. */

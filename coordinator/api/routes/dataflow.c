@@ -1,6 +1,7 @@
 /* Handlers that describe the flow of events: the sources and sinks of each pipeline, and the recent event rates. */
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "coordinator/api/compile/compile.h"
 #include "coordinator/api/handler.h"
 #include "coordinator/api/compile/outline.h"
 

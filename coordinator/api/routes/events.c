@@ -5,6 +5,8 @@
 #include "common/base/mem.h"
 #include "coordinator/api/handler.h"
 #include "coordinator/api/file_conditions.h"
+#include "coordinator/api/routes/events.h"
+#include "coordinator/api/routes/topology.h"
 #include "coordinator/api/worker_calls/inject.h"
 
 #define STREAM_COMMENT_MS 15000u
@@ -311,7 +313,7 @@ static void on_counters(void *arg)
     json_begin_object(&w);
     json_field_u64(&w, "applied_index", backend_status(backend).applied_index);
     json_field_u64(&w, "conditions_hash", conditions_hash(backend_control(backend), stream->req->api));
-    api_put_metrics(&w, backend, stream->sent_revision);
+    view_pipeline_counters(&w, backend, stream->sent_revision);
     put_memory(&w, backend, stream->sent_revision);
     json_end_object(&w);
     text_append_cstr(&chunk, "\n\n");

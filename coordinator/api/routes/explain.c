@@ -7,6 +7,9 @@
 #include "common/vpl/syntax/secrets.h"
 #include "coordinator/api/handler.h"
 #include "coordinator/api/compile/zone_rules.h"
+#include "coordinator/api/routes/group_compile.h"
+#include "coordinator/api/routes/explain.h"
+#include "coordinator/api/routes/groups.h"
 #include "coordinator/control/state/instance_index.h"
 
 /* Writes the "unreachable_connectors" field, which lists the connectors that the candidate worker cannot reach. Also

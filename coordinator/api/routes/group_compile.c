@@ -1,6 +1,7 @@
 /* Compiles the programs of a deployment in a job (job.h). The replicated state can change while the job runs, so the
  * handler starts over afterwards and uses the result only if its inputs are unchanged. */
 #include "coordinator/api/handler.h"
+#include "coordinator/api/routes/group_compile.h"
 
 struct compilation { /* Allocated in the request's arena. */
     struct text spec; /* The group spec in normal form. */

@@ -14,6 +14,10 @@
 #include "coordinator/api/views/cluster_metrics.h"
 #include "coordinator/api/compile/session_change.h"
 #include "coordinator/api/compile/zone_rules.h"
+#include "coordinator/api/routes/alarms.h"
+#include "coordinator/api/routes/explain.h"
+#include "coordinator/api/routes/group_compile.h"
+#include "coordinator/api/routes/groups.h"
 #include "coordinator/control/state/health.h"
 #include "coordinator/sessions/telemetry.h"
 

@@ -55,18 +55,6 @@ static void put_leader(struct json_writer *w, const char *key, uint32_t leader_i
         json_put_u64(w, leader_id);
 }
 
-void api_put_host(struct json_writer *w, const struct api *api)
-{
-    uint64_t expires_ms = api->server == NULL ? 0 : http_server_certificate_expires_ms(api->server);
-    uint64_t free_bytes = api_storage_free_bytes(api);
-    json_field_object(w, "host");
-    json_field_u64(w, "time_ms", clock_wall_ms());
-    if (expires_ms != 0) json_field_u64(w, "certificate_expires_ms", expires_ms);
-    if (free_bytes <= JSON_INTEGER_MAX) json_field_u64(w, "disk_free_bytes", free_bytes);
-    if (backend_status(api->backend).is_damaged) json_field_bool(w, "log_damaged", true);
-    json_end_object(w);
-}
-
 void api_health(struct request *req)
 {
     struct json_writer *w = request_json(req);
@@ -88,7 +76,7 @@ void api_health(struct request *req)
     json_field_u64(w, "active_migrations", counts.migrations_open);
     json_field_u64(w, "total_events_processed", telemetry_total_events(api->backend->telemetry));
     put_reconciliation(w, api);
-    api_put_host(w, api);
+    view_host(w, api);
     json_end_object(w);
     request_respond_json(req, 200);
 }

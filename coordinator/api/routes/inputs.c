@@ -1,6 +1,7 @@
 /* Streams the past inputs of a pipeline. More records are requested only when the client has taken the earlier ones. */
 #include "common/base/clock.h"
 #include "coordinator/api/handler.h"
+#include "coordinator/api/routes/events.h"
 #include "coordinator/api/worker_calls/input_history.h"
 #include "coordinator/api/worker_calls/inspect.h"
 

@@ -65,7 +65,7 @@ static void put_self(const struct target *target)
     OWNED(text_builder) body = {0};
     struct json_writer w = json_writer_of(&body);
     json_begin_object(&w);
-    api_put_host(&w, target->req->api);
+    view_host(&w, target->req->api);
     json_end_object(&w);
     put_node(target, &(struct http_response){.status = 200, .body = text_builder_view(&body)});
 }

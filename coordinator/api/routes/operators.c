@@ -1,6 +1,7 @@
 /* Lists the operators of a pipeline with their source positions and event counts. The positions come from compiling the
  * program with its secrets masked, so they match the source in the response. The counts come from the worker. */
 #include "common/vpl/syntax/secrets.h"
+#include "coordinator/api/compile/compile.h"
 #include "coordinator/api/handler.h"
 #include "coordinator/api/worker_calls/inject.h"
 

@@ -4,7 +4,9 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/vpl/program/guarantee.h"
+#include "coordinator/api/compile/compile.h"
 #include "coordinator/api/handler.h"
+#include "coordinator/api/routes/alarms.h"
 
 struct operation {
     uint64_t wait_ms;

@@ -29,28 +29,11 @@ void api_summary(struct request *req)
     request_respond_json(req, 200);
 }
 
-/* Uses only the counters from each instance's current worker. Telemetry may still hold rows from previous workers. */
-void api_put_metrics(struct json_writer *w, const struct backend *backend, uint64_t since)
-{
-    size_t count;
-    void **groups = view_sorted(&backend_control(backend)->groups_by_name, &count);
-    json_field_array(w, "pipelines");
-    for (size_t i = 0; i < count; i++) {
-        const struct group *group = groups[i];
-        for (uint32_t n = 0; n < group->instances.count; n++) {
-            const struct telemetry_row *row = telemetry_row(backend->telemetry, group->instances.items[n]);
-            if (row != NULL && row->revision > since) json_put_raw(w, text_of(row->json));
-        }
-    }
-    json_end_array(w);
-    free((void *)groups);
-}
-
 void api_pipeline_metrics(struct request *req)
 {
     struct json_writer *w = request_json(req);
     json_begin_object(w);
-    api_put_metrics(w, req->backend, 0);
+    view_pipeline_counters(w, req->backend, 0);
     json_end_object(w);
     request_respond_json(req, 200);
 }

@@ -7,6 +7,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "coordinator/api/handler.h"
+#include "coordinator/api/routes/events.h"
 #include "coordinator/api/worker_calls/inspect.h"
 
 #define CHECK_INTERVAL_MS 50u

@@ -2,6 +2,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "coordinator/api/handler.h"
+#include "coordinator/api/routes/topology.h"
 #include "coordinator/api/worker_calls/inject.h"
 #include "coordinator/control/state/sharing.h"
 

@@ -6,6 +6,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "coordinator/api/handler.h"
+#include "coordinator/api/routes/events.h"
 #include "coordinator/api/worker_calls/inspect.h"
 #include "coordinator/api/views/trace_view.h"
 

@@ -7,7 +7,9 @@
 #include "common/base/payload_text.h"
 #include "common/json/scan.h"
 #include "common/vpl/syntax/secrets.h"
+#include "coordinator/api/compile/compile.h"
 #include "coordinator/api/handler.h"
+#include "coordinator/api/routes/trial.h"
 #include "coordinator/api/worker_calls/inject.h"
 
 #define AFTER_MS_MAX (366ull * 24 * 3600 * 1000) /* Latest arrival time of a sample message. */

@@ -5,6 +5,7 @@
 #include "common/base/url.h"
 #include "common/vpl/syntax/secrets.h"
 #include "common/base/clock.h"
+#include "coordinator/api/api.h"
 #include "coordinator/api/file_conditions.h"
 #include "coordinator/control/state/dependencies.h"
 #include "coordinator/control/state/sharing.h"
@@ -551,4 +552,34 @@ void view_scaling_policy(struct json_writer *w, const struct scaling_policy *pol
     url_append_masked(&url, text_of(policy->webhook_url));
     field_or_null(w, "webhook_url", text_builder_cstr(&url));
     json_end_object(w);
+}
+
+/* ---- Data that is not replicated ---- */
+void view_host(struct json_writer *w, const struct api *api)
+{
+    uint64_t expires_ms = api->server == NULL ? 0 : http_server_certificate_expires_ms(api->server);
+    uint64_t free_bytes = api_storage_free_bytes(api);
+    json_field_object(w, "host");
+    json_field_u64(w, "time_ms", clock_wall_ms());
+    if (expires_ms != 0) json_field_u64(w, "certificate_expires_ms", expires_ms);
+    if (free_bytes <= JSON_INTEGER_MAX) json_field_u64(w, "disk_free_bytes", free_bytes);
+    if (backend_status(api->backend).is_damaged) json_field_bool(w, "log_damaged", true);
+    json_end_object(w);
+}
+
+/* Uses only the counters from each instance's current worker. Telemetry may still hold rows from previous workers. */
+void view_pipeline_counters(struct json_writer *w, const struct backend *backend, uint64_t since)
+{
+    size_t count;
+    void **groups = view_sorted(&backend_control(backend)->groups_by_name, &count);
+    json_field_array(w, "pipelines");
+    for (size_t i = 0; i < count; i++) {
+        const struct group *group = groups[i];
+        for (uint32_t n = 0; n < group->instances.count; n++) {
+            const struct telemetry_row *row = telemetry_row(backend->telemetry, group->instances.items[n]);
+            if (row != NULL && row->revision > since) json_put_raw(w, text_of(row->json));
+        }
+    }
+    json_end_array(w);
+    free((void *)groups);
 }

@@ -1,5 +1,5 @@
-/* Renders the replicated state as JSON for API responses. API keys and secrets are never included. These functions do
- * no I/O and only borrow their arguments. */
+/* Renders the replicated state as JSON for API responses. API keys and secrets are never included. These functions only
+ * borrow their arguments. Only view_host does I/O. */
 #pragma once
 
 #include "common/json/value.h"
@@ -7,6 +7,7 @@
 #include "coordinator/sessions/telemetry.h"
 
 struct api;
+struct backend;
 
 void view_worker(struct json_writer *w, const struct worker *worker, const struct telemetry *telemetry);
 /* Returns the reason why the instance is not running, or NULL if it is running or the reason is unknown. */
@@ -26,6 +27,10 @@ void view_migration(struct json_writer *w, const struct migration *migration, ui
 void view_event(struct json_writer *w, const struct history_event *event);
 /* Omits the conditions of files if `api` is NULL. */
 void view_topology(struct json_writer *w, const struct control *control, const struct api *api);
+/* Writes the "host" field of /health, with the clock, the certificates and the disk of this node. */
+void view_host(struct json_writer *w, const struct api *api);
+/* Writes the "pipelines" field with the counters of each pipeline that changed after telemetry revision `since`. */
+void view_pipeline_counters(struct json_writer *w, const struct backend *backend, uint64_t since);
 void view_scaling_policy(struct json_writer *w, const struct scaling_policy *policy);
 /* Writes {"name":"grp","current":3,"versions":[...]}, with the newest version first. */
 void view_history(struct json_writer *w, const struct group *group);

@@ -1,0 +1,8 @@
+/* Reads the programs of a trial or a backtest from a request. */
+#pragma once
+
+#include "coordinator/api/request.h"
+
+/* Copies the program in the body fields "source" and "files", and that of `deployed` unless it is NULL. On error,
+ * responds with 400 and returns false. */
+bool api_read_programs(struct request *req, const struct spec_pipeline *deployed, struct backend_programs *out);
