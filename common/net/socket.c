@@ -3,7 +3,7 @@
 
 #include <arpa/inet.h>
 #include <fcntl.h>
-#include <linux/tcp.h> /* Needed for tcpi_bytes_acked. Conflicts with netinet/tcp.h, so do not include uv.h here. */
+#include <linux/tcp.h> /* For tcpi_bytes_acked. Conflicts with <netinet/tcp.h>, so do not include <uv.h> here. */
 #include <netinet/in.h>
 #include <sys/socket.h>
 #include <unistd.h>

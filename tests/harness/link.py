@@ -73,7 +73,7 @@ def heal():
     return found
 
 
-# Packet delay. The netlink protocol is defined in linux/netfilter/nfnetlink_queue.h.
+# Packet delay. The netlink protocol is defined in <linux/netfilter/nfnetlink_queue.h>.
 def attribute(kind, content):
     padded = content + b"\0" * (-len(content) % 4)
     return struct.pack("=HH", 4 + len(content), kind) + padded

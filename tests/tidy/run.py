@@ -9,6 +9,7 @@ import subprocess
 import sys
 
 import deployment
+import mentions
 import stored
 import structure
 
@@ -470,7 +471,8 @@ def check_dead_headers(paths, texts):
 
 def check_readmes():
     suites = [f"tests/{name}" for name in "unit sim lang fuzz drills harness process tidy e2e-scaling e2e-raft".split()]
-    for folder in list(LAYERS) + ["tests", "bench", "docker", "docs", "web"] + suites:
+    api_folders = [f"coordinator/api/{name}" for name in structure.SUBFOLDERS["coordinator/api"] if name]
+    for folder in list(LAYERS) + ["tests", "bench", "docker", "docs", "web"] + suites + api_folders:
         path = ROOT / folder
         if not path.exists() or not any(path.iterdir()):
             continue
@@ -519,11 +521,15 @@ def check_error_codes(texts):
                 )
 
 
-def check_machine_paths():
+def tracked_files():
     names = subprocess.run(["git", "ls-files"], cwd=ROOT, capture_output=True, text=True, check=True).stdout.split("\n")
-    for name in names:
+    return [name for name in names if (ROOT / name).is_file()]
+
+
+def check_machine_paths():
+    for name in tracked_files():
         path = ROOT / name
-        if not name or not path.is_file() or path.stat().st_size > 1 << 20:
+        if path.stat().st_size > 1 << 20:
             continue
         for number, line in enumerate(path.read_text(errors="replace").split("\n"), 1):
             if FORBIDDEN_TEXT.search(line):
@@ -555,7 +561,8 @@ def main():
     deployment.check(ROOT, find)
     structure.check(texts, strip_comments, find)
     stored.check(ROOT, find)
-    for finding in sorted(findings):
+    mentions.check(ROOT, tracked_files(), FOREIGN, find)
+    for finding in sorted(set(findings)):
         print(finding)
     checked = len(paths)
     print(f"{checked} files checked, {len(findings)} findings")
