@@ -125,8 +125,11 @@ static const char *get_env(const char *name)
     return getenv(name);
 }
 
-static void warn_misspelled_env(const char *command, const struct option *table, size_t count)
+static void warn_of_ignored_settings(const char *command, const struct option *table, size_t count,
+                                     const struct option_rest *rest)
 {
+    for (size_t i = 0; i < rest->warnings.count; i++)
+        fprintf(stderr, "perun %s: %s\n", command, rest->warnings.items[i]);
     for (char **at = environ; *at != NULL; at++) {
         OWNED(text_builder) why = {0};
         struct text name, value;
@@ -159,7 +162,7 @@ bool command_options(const char *command, const struct option *table, size_t cou
                                      .takes_files = takes_files(command)};
     int rc = options_parse(table, count, target, &sources, rest, &text);
     bool should_run = rc == 0 && !rest->is_help;
-    if (should_run) warn_misspelled_env(command, table, count);
+    if (should_run) warn_of_ignored_settings(command, table, count, rest);
     if (rc != 0) {
         *exit_code = command_usage(command, "%s", text_builder_cstr(&text));
     } else if (rest->is_help) {
@@ -260,6 +263,14 @@ static int parse_global(int argc, char **argv, int *exit_code)
 
 static void print_unknown_command(const char *word)
 {
+    static const char *const replacements[][2] = {{"deploy", "'perun apply PATH', which also updates existing objects"},
+                                                  {"explain", "'perun diff PATH --placement'"},
+                                                  {"why", "'perun simulate GROUP/PIPELINE EVENTS'"}};
+    for (size_t i = 0; i < ARRAY_COUNT(replacements); i++) {
+        if (strcmp(word, replacements[i][0]) != 0) continue;
+        fprintf(stderr, "perun: '%s' was replaced by %s\n", word, replacements[i][1]);
+        return;
+    }
     struct nearest nearest = nearest_start(text_of(word));
     OWNED(text_builder) hint = {0};
     for (size_t i = 0; i < ARRAY_COUNT(rows); i++)

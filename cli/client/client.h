@@ -8,6 +8,7 @@
 #include <stdio.h>
 
 #include "cli/core/commands.h"
+#include "cli/core/pipeline_name.h"
 #include "common/base/rng.h"
 #include "common/json/value.h"
 #include "common/net/http_client.h"
@@ -108,6 +109,9 @@ void client_pause(struct client *client, uint64_t ms);
 void client_append_segment(struct text_builder *path, const char *segment);
 /* Appends "/pipelines/GROUP/PIPELINE" to a URL path. */
 void client_append_pipeline(struct text_builder *path, const char *group, const char *pipeline);
+
+/* Completes the name of a group with its only pipeline. Prints a usage error if the group has several. */
+int client_select_only_pipeline(struct client *client, const char *command, struct pipeline_name *name);
 
 #define CLIENT_NAME_USAGE "expected GROUP or GROUP/PIPELINE"
 

@@ -1,7 +1,6 @@
 /* Runs a client command. Parses its flags and arguments, and resolves the name of its group or pipeline. */
 #include "cli/client/client.h"
 #include "cli/client/discovery.h"
-#include "cli/core/pipeline_name.h"
 #include "cli/ui/screen.h"
 #include "common/base/mem.h"
 
@@ -29,8 +28,7 @@ static int read_pipelines(struct client *client, const char *group, struct map *
     return exit_code;
 }
 
-/* Completes the name of a group with its only pipeline. */
-static int select_only_pipeline(struct client *client, const char *command, struct pipeline_name *name)
+int client_select_only_pipeline(struct client *client, const char *command, struct pipeline_name *name)
 {
     OWNED(map) names = {0};
     OWNED(text_builder) list = {0};
@@ -74,7 +72,7 @@ static int resolve_subject(struct client *client, const struct client_command *c
     int exit_code = EXIT_OK;
     if (command->is_destructive && !pipeline_name_check_whole(command->name, name)) return EXIT_USAGE;
     if (command->subject == SUBJECT_PIPELINE && name->pipeline == NULL)
-        exit_code = select_only_pipeline(client, command->name, name);
+        exit_code = client_select_only_pipeline(client, command->name, name);
     if (command->subject == SUBJECT_GROUP && name->pipeline != NULL)
         exit_code = check_pipeline_of_group(client, command, name);
     arguments[0] = name->group;

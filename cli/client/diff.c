@@ -2,6 +2,7 @@
 #include "cli/client/diff.h"
 
 #include "cli/ui/line_diff.h"
+#include "cli/ui/table.h"
 #include "common/catalog/connector_params.h"
 #include "common/base/mem.h"
 #include "common/vpl/syntax/secrets.h"
@@ -134,12 +135,14 @@ static int diff_connector(struct client *client, const struct spec_item *item, c
                                "this needs --allow-duplicates\n");
     summary->changes += is_new || out.length > 0;
     summary->new_connectors += is_new;
-    printf("connector %s: %s%s\n%s", item->name,
-           is_new           ? "new"
-           : out.length > 0 ? "changed"
-                            : "up to date",
-           has_masked_secrets(&current) && json_count(rolled) == 0 ? " (passwords are not compared)" : "",
-           text_builder_cstr(&out));
+    if (client_is_json_output(client) && plan.json != NULL) client_print_body(&plan);
+    if (!client_is_json_output(client))
+        printf("connector %s: %s%s\n%s", item->name,
+               is_new           ? "new"
+               : out.length > 0 ? "changed"
+                                : "up to date",
+               has_masked_secrets(&current) && json_count(rolled) == 0 ? " (passwords are not compared)" : "",
+               text_builder_cstr(&out));
     spec_item_warn_of_loss(item, wanted);
     return EXIT_OK;
 }
@@ -324,6 +327,33 @@ bool diff_only_connectors_missing(const struct json *diagnostics)
     return has_missing;
 }
 
+static void print_placement(const char *group, const struct json *placement)
+{
+    const char *worker = json_text_or(placement, "worker_id", "");
+    OWNED(table) table = {0};
+    printf("%s/%s: %s%s: %s\n", group, json_text_or(placement, "pipeline_name", "?"),
+           *worker != '\0' ? "on " : "cannot be placed", worker, json_text_or(placement, "reason", "?"));
+    table_open(&table, "  WORKER|ELIGIBLE|REASON");
+    for (const struct json *c = json_first(json_get(placement, "candidates")); c != NULL; c = json_next(c)) {
+        table_cell(&table, "  %s", json_text_or(c, "worker_id", "?"));
+        table_cell(&table, "%s", json_bool_or(c, "eligible", false) ? "yes" : "no");
+        table_cell(&table, "%s", json_text_or(c, "reason", ""));
+    }
+    if (table_rows(&table) > 0) table_print(&table, stdout);
+}
+
+static void print_group(const char *name, struct group_diff *diff, bool has_secrets, bool explains_placement)
+{
+    printf("group %s: %s%s\n%s", name,
+           diff->before == NULL ? "new"
+           : diff->has_changes  ? "changed"
+                                : "up to date",
+           has_secrets && !json_bool_or(diff->plan, "compares_passwords", false) ? " (passwords are not compared)" : "",
+           text_builder_cstr(&diff->out));
+    for (const struct json *p = json_first(diff->planned); p != NULL; p = json_next(p))
+        if (explains_placement || *json_text_or(p, "worker_id", "") == '\0') print_placement(name, p);
+}
+
 static int diff_group(struct client *client, const struct spec_item *item, const struct json *wanted,
                       struct diff_summary *summary)
 {
@@ -348,14 +378,11 @@ static int diff_group(struct client *client, const struct spec_item *item, const
     diff_specs(&diff);
     diff.has_changes = json_bool_or(plan.json, "changes", diff.has_changes);
     summary->changes += diff.has_changes;
-    printf("group %s: %s%s\n%s", item->name,
-           diff.before == NULL ? "new"
-           : diff.has_changes  ? "changed"
-                               : "up to date",
-           has_masked_secrets(&version) && !json_bool_or(plan.json, "compares_passwords", false)
-               ? " (passwords are not compared)"
-               : "",
-           text_builder_cstr(&diff.out));
+    summary->has_unplaced |= !json_bool_or(plan.json, "feasible", false);
+    if (!client_is_json_output(client))
+        print_group(item->name, &diff, has_masked_secrets(&version), summary->explains_placement);
+    else if (plan.json != NULL)
+        client_print_body(&plan);
     text_builder_free(&diff.out);
     fflush(stdout);
     spec_item_print_diagnostics(item, json_get(plan.json, "diagnostics"), NULL);

@@ -4,7 +4,7 @@
 #include "cli/client/confirm.h"
 #include "cli/client/spec_file.h"
 
-enum apply_action { ACTION_APPLY, ACTION_EXPLAIN, ACTION_DRY_RUN, ACTION_DIFF };
+enum apply_action { ACTION_APPLY, ACTION_DRY_RUN, ACTION_DIFF };
 
 struct apply_options {
     struct client_options client;
@@ -12,6 +12,7 @@ struct apply_options {
     char *group;
     bool prunes;
     char *since;
+    bool explains_placement;
     bool is_dry_run;
     struct confirmations accepted;
     const char *command;

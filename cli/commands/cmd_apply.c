@@ -1,32 +1,31 @@
 /* Commands that read spec files and rules. All of them process connectors before groups.
  * - `perun apply` creates or updates the objects in the files.
- * - `perun diff` and `perun apply --dry-run` print the changes that apply would make.
- * - `perun explain` prints where each pipeline would be placed, and why. */
+ * - `perun diff` and `perun apply --dry-run` print the changes that apply would make. */
 
 #include "cli/client/backtest.h"
 #include "cli/client/diff.h"
 #include "cli/client/folders.h"
 #include "cli/client/rules.h"
 #include "cli/commands/apply.h"
-#include "cli/ui/table.h"
 
 #define NO_FILES "expected a folder, a .vpl rule, a JSON or YAML spec file, or - for a spec on standard input"
 
-/* The first flag is only for diff. Each command accepts a prefix of the others. */
-enum { ROWS_OF_ALL = 2, ROWS_OF_DIFF = 4 };
+/* diff accepts the first rows, and apply accepts all except those that are only for diff. */
+enum { ROWS_ONLY_OF_DIFF = 2, ROWS_OF_DIFF = 5 };
 #define ROW(field, names, kind, fallback, help) OPTION_ROW(struct apply_options, field, names, kind, fallback, help)
 /* clang-format off */
 static const struct option rows[] = {
-    ROW(since, "since", TEXT, NULL, "also compare the results of changed rules on past inputs, from this age (24h) or time")
+    ROW(since, "since", TEXT, NULL, "also compare the results of changed rules on past inputs, from this age or time on, as far as their history reaches")
+    ROW(explains_placement, "placement", BOOL, "false", "also explain the choice of each pipeline's worker, and fail if a pipeline cannot be placed")
     ROW(files, "file|f", LIST, NULL, NULL)
     ROW(group, "group", TEXT, NULL, "the group for all rules (default: the name of their folder)")
-    ROW(prunes, "prune", BOOL, "false", "delete the pipelines of a folder's group whose files are gone")
-    ROW(accepted.allows_removal, "yes|y", BOOL, "false", "do not ask for confirmation of --prune")
+    ROW(prunes, "prune" OPTION_DESTRUCTIVE, BOOL, "false", "delete the pipelines of a folder's group whose files are gone")
+    ROW(accepted.allows_removal, "yes|y" OPTION_DESTRUCTIVE, BOOL, "false", "do not ask for confirmation of --prune")
     ROW(is_dry_run, "dry-run", BOOL, "false", "show the changes without applying them")
-    ROW(accepted.allows_state_reset, "allow-state-reset", BOOL, "false", CONFIRM_RESET_HELP)
-    ROW(accepted.allows_duplicates, "allow-duplicates", BOOL, "false", CONFIRM_DUPLICATES_HELP)
-    ROW(accepted.discards_backlog, "discard-backlog", BOOL, "false", CONFIRM_BACKLOG_HELP)
-    ROW(accepted.skips_check, "skip-check", BOOL, "false", CONFIRM_SKIP_CHECK_HELP)
+    ROW(accepted.allows_state_reset, "allow-state-reset" OPTION_DESTRUCTIVE, BOOL, "false", CONFIRM_RESET_HELP)
+    ROW(accepted.allows_duplicates, "allow-duplicates" OPTION_DESTRUCTIVE, BOOL, "false", CONFIRM_DUPLICATES_HELP)
+    ROW(accepted.discards_backlog, "discard-backlog" OPTION_DESTRUCTIVE, BOOL, "false", CONFIRM_BACKLOG_HELP)
+    ROW(accepted.skips_check, "skip-check" OPTION_DESTRUCTIVE, BOOL, "false", CONFIRM_SKIP_CHECK_HELP)
 };
 /* clang-format on */
 
@@ -429,75 +428,26 @@ static int apply_parts(struct client *client, struct spec_item *item)
     return must_split ? apply_separately(client, item) : exit_code;
 }
 
-/* ---- Explaining placements ---- */
-
-static void print_placement(const struct spec_item *item, const struct json *placement)
-{
-    const char *worker = json_text_or(placement, "worker_id", "");
-    bool is_placed = worker[0] != '\0';
-    struct table table = {0};
-    printf("%s/%s: %s%s: %s\n", item->name, json_text_or(placement, "pipeline_name", "?"),
-           is_placed ? "on " : "cannot be placed", worker, json_text_or(placement, "reason", "?"));
-    table_open(&table, "  WORKER|ELIGIBLE|REASON");
-    for (const struct json *c = json_first(json_get(placement, "candidates")); c != NULL; c = json_next(c)) {
-        table_cell(&table, "  %s", json_text_or(c, "worker_id", "?"));
-        table_cell(&table, "%s", json_bool_or(c, "eligible", false) ? "yes" : "no");
-        table_cell(&table, "%s", json_text_or(c, "reason", ""));
-    }
-    table_print(&table, stdout);
-    table_free(&table);
-}
-
-static int explain_group(struct client *client, const struct spec_item *item, bool has_connectors)
-{
-    OWNED(client_response) response = {0};
-    int exit_code = item->is_connector ? EXIT_OK : client_call(client, HTTP_POST, "/explain", item->body, &response);
-    if (exit_code != EXIT_OK || item->is_connector) return exit_code;
-    if (has_connectors && diff_only_connectors_missing(json_get(response.json, "diagnostics")))
-        fprintf(
-            stderr,
-            "perun: group %s: explain uses only connectors that exist in the cluster; apply the new connectors first\n",
-            item->name);
-    if (client_exit_code(&response) != EXIT_OK) return report_rejection(client, item, &response);
-    if (client_is_json_output(client)) {
-        client_print_body(&response);
-    } else {
-        for (const struct json *p = json_first(json_get(response.json, "placements")); p != NULL; p = json_next(p))
-            print_placement(item, p);
-        fflush(stdout);
-        spec_item_print_diagnostics(item, json_get(response.json, "diagnostics"), NULL);
-    }
-    return json_bool_or(response.json, "feasible", false) ? EXIT_OK : EXIT_FAILED;
-}
-
 /* ---- Commands ---- */
 
-static int process_spec(struct client *client, const struct spec_items *items, const struct spec_item *item,
-                        enum apply_action action, struct diff_summary *summary)
+static int process_spec(struct client *client, const struct spec_item *item, enum apply_action action,
+                        struct diff_summary *summary)
 {
     const char *since = options_of(client)->since;
     if (since != NULL) return backtest_item(client, item, since, summary);
-    if (action >= ACTION_DRY_RUN) return diff_item(client, item, summary);
-    if (action == ACTION_EXPLAIN) return explain_group(client, item, items->items[0].is_connector);
+    if (action != ACTION_APPLY) return diff_item(client, item, summary);
     return item->is_connector ? apply_connector(client, item) : apply_group(client, item);
 }
 
-static bool expects_connectors(const struct spec_items *items, enum apply_action action,
-                               const struct diff_summary *summary)
-{
-    return summary->new_connectors > 0 || (action == ACTION_EXPLAIN && items->items[0].is_connector);
-}
-
-static int process_item(struct client *client, const struct spec_items *items, struct spec_item *item,
-                        enum apply_action action, struct diff_summary *summary)
+static int process_item(struct client *client, struct spec_item *item, enum apply_action action,
+                        struct diff_summary *summary)
 {
     OWNED(rules_merge) merge = {0};
     if (!item->is_merged)
-        return item->parts.items[0].status == PART_PENDING ? process_spec(client, items, item, action, summary)
-                                                           : EXIT_OK;
+        return item->parts.items[0].status == PART_PENDING ? process_spec(client, item, action, summary) : EXIT_OK;
     if (action == ACTION_APPLY) return apply_parts(client, item);
-    int exit_code = rules_merge(&merge, client, item, expects_connectors(items, action, summary));
-    return exit_code != EXIT_OK || merge.is_empty ? exit_code : process_spec(client, items, item, action, summary);
+    int exit_code = rules_merge(&merge, client, item, summary->new_connectors > 0);
+    return exit_code != EXIT_OK || merge.is_empty ? exit_code : process_spec(client, item, action, summary);
 }
 
 static bool has_pending_orphans(const struct spec_items *items)
@@ -542,21 +492,22 @@ static void print_kept_orphans(const struct spec_item *item)
 static int process_items(struct client *client, struct spec_items *items, enum apply_action action)
 {
     int result = spec_items_have_failed(items) ? EXIT_FAILED : EXIT_OK;
-    struct diff_summary summary = {0};
+    struct diff_summary summary = {.explains_placement = options_of(client)->explains_placement};
     bool must_check_pruning = has_pending_orphans(items);
     for (size_t i = 0; i < items->count; i++) {
         struct spec_item *item = &items->items[i];
         int exit_code = EXIT_OK;
         if (must_check_pruning && !item->is_connector) { /* The programs need the connectors. */
-            exit_code = check_pruning(client, items, expects_connectors(items, action, &summary));
+            exit_code = check_pruning(client, items, summary.new_connectors > 0);
             if (exit_code != EXIT_OK) return exit_code;
             must_check_pruning = false;
         }
-        exit_code = process_item(client, items, item, action, &summary);
+        exit_code = process_item(client, item, action, &summary);
         if (exit_code == EXIT_NO_COORDINATOR) return exit_code;
-        if (action != ACTION_EXPLAIN) print_kept_orphans(item);
+        print_kept_orphans(item);
         if (result == EXIT_OK) result = item->is_merged && parts_have_failed(&item->parts) ? EXIT_FAILED : exit_code;
     }
+    if (result == EXIT_OK && summary.explains_placement && summary.has_unplaced) return EXIT_FAILED;
     bool differs = options_of(client)->since != NULL ? summary.has_other_results : summary.changes > 0;
     return result == EXIT_OK && action == ACTION_DIFF && differs ? EXIT_DIFFERENT : result;
 }
@@ -592,8 +543,8 @@ static int execute(struct client *client, char *const *arguments)
     for (size_t i = 0; i < options->files.count; i++) option_list_add(&paths, text_of(options->files.items[i]));
     for (; *arguments != NULL; arguments++) option_list_add(&paths, text_of(*arguments));
     if (paths.count == 0) return command_usage(options->command, NO_FILES);
-    if (action >= ACTION_DRY_RUN && client_is_json_output(client) && options->since == NULL)
-        return command_usage(options->command, "-o json is not supported when showing a diff");
+    if (options->explains_placement && options->since != NULL && client_is_json_output(client))
+        return command_usage(options->command, "-o json prints only the backtests of --since, so omit --placement");
     int exit_code =
         folders_read(&items, client, (struct folders_options){&paths, options->group, options->prunes, NULL});
     if (exit_code == EXIT_OK) exit_code = check_flags(options, &items);
@@ -602,11 +553,10 @@ static int execute(struct client *client, char *const *arguments)
 
 static int run(const char *name, enum apply_action action, int argc, char **argv)
 {
+    bool is_diff = action == ACTION_DIFF;
     const struct client_command command = {.name = name,
-                                           .rows = action == ACTION_DIFF ? rows : rows + 1,
-                                           .rows_count = action == ACTION_APPLY  ? ARRAY_COUNT(rows) - 1
-                                                         : action == ACTION_DIFF ? ROWS_OF_DIFF
-                                                                                 : ROWS_OF_ALL,
+                                           .rows = is_diff ? rows : rows + ROWS_ONLY_OF_DIFF,
+                                           .rows_count = is_diff ? ROWS_OF_DIFF : ARRAY_COUNT(rows) - ROWS_ONLY_OF_DIFF,
                                            .takes_paths = true,
                                            .execute = execute};
     return client_run(&command, &(struct apply_options){.command = name, .action = action}, argc, argv);
@@ -616,16 +566,7 @@ int cmd_apply(int argc, char **argv)
 {
     return run("apply", ACTION_APPLY, argc, argv);
 }
-/* This is not an alias, because a script that expects `deploy` to leave existing objects alone would overwrite them. */
-int cmd_deploy(int argc UNUSED, char **argv UNUSED)
-{
-    fputs("perun: 'deploy' was replaced by 'perun apply PATH', which also updates existing objects\n", stderr);
-    return EXIT_USAGE;
-}
-int cmd_explain(int argc, char **argv)
-{
-    return run("explain", ACTION_EXPLAIN, argc, argv);
-}
+
 int cmd_diff(int argc, char **argv)
 {
     return run("diff", ACTION_DIFF, argc, argv);

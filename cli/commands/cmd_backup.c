@@ -24,9 +24,10 @@ struct save_options {
 static const struct option save_rows[] = {
     OPTION_ROW(struct save_options, passphrase_file, "passphrase-file", TEXT, NULL,
                "encrypt the backup with the first line of this file, and include passwords and tokens")
-        OPTION_ROW(struct save_options, allow_incomplete, "allow-incomplete", BOOL, "false",
+        OPTION_ROW(struct save_options, allow_incomplete, "allow-incomplete" OPTION_DESTRUCTIVE, BOOL, "false",
                    "save the backup even if the state of some pipelines is unavailable")
-            OPTION_ROW(struct save_options, force, "force", BOOL, "false", "overwrite FILE if it exists")
+            OPTION_ROW(struct save_options, force, "force" OPTION_DESTRUCTIVE, BOOL, "false",
+                       "overwrite FILE if it exists")
                 OPTION_ROW(struct save_options, with_secrets, "with-secrets", BOOL, "false", NULL)};
 
 struct read_options {

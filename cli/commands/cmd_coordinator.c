@@ -14,7 +14,7 @@ static const struct option recover_rows[] = {
                "data directory of the damaged or surviving coordinator")
         OPTION_ROW(struct recover_options, raft_address, "raft-address", TEXT, "",
                    "Raft address of this coordinator as host:port (default: announced automatically)")
-            OPTION_ROW(struct recover_options, accept_loss, "accept-loss", BOOL, "false",
+            OPTION_ROW(struct recover_options, accept_loss, "accept-loss" OPTION_DESTRUCTIVE, BOOL, "false",
                        "perform the recovery; without this flag, only report what could be lost")};
 
 static int recover(int argc, char **argv)

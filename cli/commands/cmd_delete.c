@@ -11,9 +11,10 @@ struct delete_options {
     bool force, discards_backlog;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct delete_options, force, "force", BOOL, "false",
+    OPTION_ROW(struct delete_options, force, "force" OPTION_DESTRUCTIVE, BOOL, "false",
                "delete a worker without draining it; its pipelines are reassigned afterwards")
-        OPTION_ROW(struct delete_options, discards_backlog, "discard-backlog", BOOL, "false", CONFIRM_BACKLOG_HELP)};
+        OPTION_ROW(struct delete_options, discards_backlog, "discard-backlog" OPTION_DESTRUCTIVE, BOOL, "false",
+                   CONFIRM_BACKLOG_HELP)};
 
 #define AWAITS_SINKS "will be deleted when its sinks have received the end of its alarms"
 

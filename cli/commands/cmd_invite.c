@@ -19,7 +19,7 @@ struct invite_options {
     char *replace, *state_dir;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct invite_options, replace, "replace", TEXT, NULL,
+    OPTION_ROW(struct invite_options, replace, "replace" OPTION_DESTRUCTIVE, TEXT, NULL,
                "address of a dead machine to remove first; it is also the default for ADDRESS")
         OPTION_ROW(struct invite_options, state_dir, "state-dir", TEXT, NULL,
                    "state directory of this machine; default: that of PATH, or the one that client commands find")};

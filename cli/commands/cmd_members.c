@@ -16,7 +16,7 @@ static const struct option add_rows[] = {
         OPTION_ROW(struct members_options, spare, "spare", BOOL, "false",
                    "add a non-voting member that replicates the log and can be promoted later")};
 static const struct option remove_rows[] = {
-    OPTION_ROW(struct members_options, force, "force", BOOL, "false",
+    OPTION_ROW(struct members_options, force, "force" OPTION_DESTRUCTIVE, BOOL, "false",
                "remove the member even if the remaining coordinators have no healthy majority")};
 
 static int add_member(struct client *client, char *const *arguments)

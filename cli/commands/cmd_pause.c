@@ -10,8 +10,8 @@ struct reset_options {
     struct client_options client;
     bool is_confirmed;
 };
-static const struct option reset_rows[] = {
-    OPTION_ROW(struct reset_options, is_confirmed, "yes|y", BOOL, "false", "do not ask for confirmation")};
+static const struct option reset_rows[] = {OPTION_ROW(struct reset_options, is_confirmed, "yes|y" OPTION_DESTRUCTIVE,
+                                                      BOOL, "false", "do not ask for confirmation")};
 
 struct operation {
     const char *route;

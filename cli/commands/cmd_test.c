@@ -34,7 +34,7 @@ struct test_options {
     struct known_connectors_options known;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(struct test_options, is_update, "update|u", BOOL, "false",
+    OPTION_ROW(struct test_options, is_update, "update|u" OPTION_DESTRUCTIVE, BOOL, "false",
                "overwrite the .out files with the actual output")
         OPTION_ROW(struct test_options, junit, "junit", TEXT, NULL, "also write the results to this file as JUnit XML")
             OPTION_ROW(struct test_options, flags, "simulate", TEXT, NULL,

@@ -13,10 +13,10 @@ struct rollback_options {
 /* clang-format off */
 static const struct option option_rows[] = {
     ROW(version, "to", U64, "0", "version to roll back to; 0 selects the previous version")
-    ROW(accepted.allows_state_reset, "allow-state-reset", BOOL, "false", CONFIRM_RESET_HELP)
-    ROW(accepted.allows_duplicates, "allow-duplicates", BOOL, "false", CONFIRM_DUPLICATES_HELP)
-    ROW(accepted.discards_backlog, "discard-backlog", BOOL, "false", CONFIRM_BACKLOG_HELP)
-    ROW(accepted.skips_check, "skip-check", BOOL, "false", CONFIRM_SKIP_CHECK_HELP)
+    ROW(accepted.allows_state_reset, "allow-state-reset" OPTION_DESTRUCTIVE, BOOL, "false", CONFIRM_RESET_HELP)
+    ROW(accepted.allows_duplicates, "allow-duplicates" OPTION_DESTRUCTIVE, BOOL, "false", CONFIRM_DUPLICATES_HELP)
+    ROW(accepted.discards_backlog, "discard-backlog" OPTION_DESTRUCTIVE, BOOL, "false", CONFIRM_BACKLOG_HELP)
+    ROW(accepted.skips_check, "skip-check" OPTION_DESTRUCTIVE, BOOL, "false", CONFIRM_SKIP_CHECK_HELP)
 };
 /* clang-format on */
 

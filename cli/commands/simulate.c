@@ -1,16 +1,13 @@
-/* Implements `perun simulate`, which replays a file of events or the history of a pipeline through a program on a
- * virtual clock. It opens no sources, and a sink only for --deliver. */
+/* Replays a file of events or the history of a pipeline through a program on a virtual clock. It opens no sources, and
+ * a sink only for --deliver. */
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <unistd.h>
 
-#include "cli/client/deployed.h"
 #include "cli/client/input_history.h"
-#include "cli/client/discovery.h"
 #include "cli/core/commands.h"
 #include "cli/core/input.h"
-#include "cli/core/pipeline_name.h"
 #include "cli/local/missing_fields.h"
 #include "cli/ui/progress.h"
 #include "cli/ui/screen.h"
@@ -28,13 +25,6 @@
 #include "common/base/base64.h"
 #include "common/engine/diagnose/inspect.h"
 #include "common/vpl/program/feedback.h"
-
-static const struct option option_rows[] = {
-#define X(field, names, kind, fallback, help) OPTION_ROW(struct simulate_options, field, names, kind, fallback, help)
-#include "cli/commands/simulate_options.def"
-#include "cli/local/known_connectors.def"
-#undef X
-};
 
 #define UNMATCHED_SHOWN 5u
 
@@ -188,19 +178,19 @@ static int load_checkpoint(struct simulation *s, const struct bytes_buffer *stat
 {
     OWNED(text_builder) reset_reason = {0};
     if (pipeline_read_state(s->file.pipeline, bytes_buffer_view(state), &reset_reason) != 0) {
-        fprintf(stderr, "perun %s: %s: %s is corrupt or was written by a different version of perun\n", s->command,
-                name, s->checkpoint == NULL ? "the file" : "the checkpoint");
+        fprintf(stderr, "perun simulate: %s: %s is corrupt or was written by a different version of perun\n", name,
+                s->checkpoint == NULL ? "the file" : "the checkpoint");
         return EXIT_FAILED;
     }
     if (reset_reason.length > 0)
-        fprintf(stderr, "perun %s: state was reset because the checkpoint is from a different program: %s\n",
-                s->command, text_builder_cstr(&reset_reason));
+        fprintf(stderr, "perun simulate: state was reset because the checkpoint is from a different program: %s\n",
+                text_builder_cstr(&reset_reason));
     OWNED(text_builder) streams = {0};
     uint64_t collisions = pipeline_take_collisions(s->file.pipeline, &streams);
     if (collisions > 0)
         fprintf(stderr,
-                "perun %s: the state of %" PRIu64 " keys collided with another spelling and was discarded: %s\n",
-                s->command, collisions, text_builder_cstr(&streams));
+                "perun simulate: the state of %" PRIu64 " keys collided with another spelling and was discarded: %s\n",
+                collisions, text_builder_cstr(&streams));
     return EXIT_OK;
 }
 
@@ -219,9 +209,9 @@ static int load_checkpoint_file(struct simulation *s, const char *path)
     json_free(root);
     if (is_valid) return load_checkpoint(s, &state, path);
     fprintf(stderr,
-            "perun %s: %s is not a checkpoint; create one with POST "
+            "perun simulate: %s is not a checkpoint; create one with POST "
             "/api/v1/cluster/pipelines/GROUP/PIPELINE/checkpoint\n",
-            s->command, path);
+            path);
     return EXIT_FAILED;
 }
 
@@ -628,6 +618,12 @@ static void print_coverage(struct simulation *s, const struct history_record *re
     fflush(stdout);
     progress_clear(&s->progress);
     fprintf(stderr, "history: %s\n", text_builder_cstr(&line));
+    /* Without --until, the period ends at the coordinator's current time. */
+    uint64_t now_ms = s->history.until == NULL ? record->number : clock_wall_ms(), since_ms = 0;
+    if (record->kind == HISTORY_BEGIN && history_parse_time(text_of(s->history.since), now_ms, &since_ms) &&
+        record->time_ms > since_ms)
+        fprintf(stderr, "history: it starts later than --since %s, so earlier inputs are not covered\n",
+                s->history.since);
 }
 
 static bool on_history_record(void *self, const struct history_record *record)
@@ -664,7 +660,7 @@ static int run_history(struct simulation *s)
 /* ---- Command entry point ---- */
 static int fail_late_file(const struct simulation *s)
 {
-    fprintf(stderr, "perun %s: cannot write %s: %s\n", s->command, s->options->late, strerror(errno));
+    fprintf(stderr, "perun simulate: cannot write %s: %s\n", s->options->late, strerror(errno));
     return EXIT_FAILED;
 }
 
@@ -678,14 +674,14 @@ static int finish(struct simulation *s, int exit_code)
     }
     if (fflush(stdout) != 0 && s->write_errno == 0) s->write_errno = errno;
     bool is_written = s->write_errno == 0 && !ferror(stdout);
-    if (!is_written) fprintf(stderr, "perun %s: cannot write the outputs: %s\n", s->command, strerror(s->write_errno));
+    if (!is_written) fprintf(stderr, "perun simulate: cannot write the outputs: %s\n", strerror(s->write_errno));
     if (is_interrupted)
-        fprintf(stderr, "perun %s: interrupted before the end of %s\n", s->command,
+        fprintf(stderr, "perun simulate: interrupted before the end of %s\n",
                 s->client != NULL ? "the history" : s->options->events);
     return is_written && !has_stopped(s->site) ? exit_code : EXIT_FAILED;
 }
 
-static struct event_file_flags input_flags(const struct simulate_options *options)
+struct event_file_flags simulate_input_flags(const struct simulate_options *options)
 {
     return (struct event_file_flags){.format = options->format,
                                      .order = options->order,
@@ -697,8 +693,8 @@ static struct event_file_flags input_flags(const struct simulate_options *option
 
 static int open_files(struct simulation *s)
 {
-    struct event_file_flags flags = input_flags(s->options);
-    struct event_input input = {.command = s->command,
+    struct event_file_flags flags = simulate_input_flags(s->options);
+    struct event_input input = {.command = "simulate",
                                 .path = s->options->events,
                                 .readers = {s->site->programs, s->site->count},
                                 .is_interrupted = &is_interrupted,
@@ -752,7 +748,7 @@ static int run_program(struct simulation *s, const struct vpl_options *vpl)
     if (s->checkpoint != NULL && load_checkpoint(s, s->checkpoint, s->options->program) != EXIT_OK) return EXIT_FAILED;
     uint64_t start_ns = clock_monotonic_ns();
     if (open_files(s) != EXIT_OK) return EXIT_FAILED;
-    if (s->options->is_verbose && !s->is_embedded)
+    if (s->options->is_verbose && s->has_statistics)
         fprintf(stderr, "program: %u streams\n", pipeline_streams_count(s->file.pipeline));
     struct simulations *site = s->site;
     struct simulate_options silent = {.is_quiet = true, .end = s->options->end};
@@ -827,17 +823,15 @@ static int run_site(const struct simulation *settings, const struct simulate_con
     return exit_code == EXIT_OK && site.rules->delivery != NULL ? delivery_finish(site.rules->delivery) : exit_code;
 }
 
-static int simulate(const struct simulate_options *options, const struct simulate_context *context)
+int simulate_run(const struct simulate_options *options, const struct simulate_context *context)
 {
-    bool is_deployed = context != NULL && context->source != NULL;
     struct client *client = context == NULL ? NULL : context->client;
     OWNED(event_file) input = {0};
     struct simulation s = {.options = options,
                            .input = &input,
-                           .command = is_deployed && client == NULL ? "why" : "simulate",
                            .client = client,
-                           .checkpoint = is_deployed ? context->checkpoint : NULL,
-                           .is_embedded = context != NULL && client == NULL};
+                           .checkpoint = context == NULL ? NULL : context->checkpoint,
+                           .has_statistics = context == NULL || client != NULL};
     if (client != NULL)
         s.history = (struct input_history_query){
             .group = context->group, .pipeline = context->pipeline, .since = options->since, .until = options->until};
@@ -848,7 +842,8 @@ static int simulate(const struct simulate_options *options, const struct simulat
                                            .seed = rng_seed_from_system()};
     s.pipeline.state_budget_bytes = state_budget_parse(options->state_budget);
     if (s.pipeline.state_budget_bytes == 0) return command_usage("simulate", "--state-budget " STATE_BUDGET_SYNTAX);
-    if (clock_parse_time(text_of(options->start), 0, &s.start_ms) != 0 || s.start_ms < 0)
+    if (s.checkpoint != NULL) s.start_ms = (int64_t)clock_wall_ms();
+    if (options->start != NULL && (clock_parse_time(text_of(options->start), 0, &s.start_ms) != 0 || s.start_ms < 0))
         return command_usage("simulate", "--start must be a time in 1970 or later, such as 2026-03-01T10:00:00Z");
     s.now_ms = (uint64_t)s.start_ms;
     if (options->has_reasons) s.pipeline.on_reason = on_reason;
@@ -869,151 +864,4 @@ static int simulate(const struct simulate_options *options, const struct simulat
     int exit_code = context == NULL ? known_connectors_load(&known, &options->known, &vpl) : EXIT_OK;
     return exit_code != EXIT_OK ? exit_code
                                 : run_site(&s, context != NULL ? context : &(struct simulate_context){0}, &vpl);
-}
-
-struct simulate_context simulate_context_of(const struct deployed_program *program)
-{
-    return (struct simulate_context){.vpl = program->vpl,
-                                     .replica = program->replica,
-                                     .replicas = program->replicas,
-                                     .partition_key = program->partition_key,
-                                     .state_budget = program->state_budget,
-                                     .source = program->source};
-}
-
-/* ---- Choosing the pipeline and the program for --since ---- */
-static bool is_program_file(const char *argument)
-{
-    return argument != NULL && (text_ends_with(text_of(argument), ".vpl") || strcmp(argument, "-") == 0);
-}
-
-/* Appends the name of the pipeline that runs an earlier version of the rule file. */
-static int find_pipeline(struct client *client, const char *path, struct text_builder *name)
-{
-    OWNED(deployed) deployed = {0};
-    int exit_code = deployed_read(&deployed, client);
-    if (exit_code != EXIT_OK) return exit_code;
-    const struct deployed_pipeline *pipeline = deployed_find_rule(&deployed, path, NULL);
-    if (pipeline == NULL)
-        return command_usage("simulate", "no deployed pipeline matches %s; add its name as GROUP/PIPELINE", path);
-    text_append_format(name, "%s/%s", pipeline->group, pipeline->name);
-    return EXIT_OK;
-}
-
-/* Completes the name of a group with its only pipeline. */
-static int complete_name(struct client *client, struct text_builder *name)
-{
-    OWNED(deployed) deployed = {0};
-    int exit_code = deployed_read(&deployed, client);
-    if (exit_code != EXIT_OK) return exit_code;
-    for (size_t i = 0; i < deployed.count; i++) {
-        if (!deployed.items[i].is_alone || !text_is(text_builder_view(name), deployed.items[i].group)) continue;
-        text_append_format(name, "/%s", deployed.items[i].name);
-        return EXIT_OK;
-    }
-    return command_usage("simulate", "%s must have the form GROUP/PIPELINE; 'perun get pipelines' lists them",
-                         text_builder_cstr(name));
-}
-
-static int simulate_pipeline(struct simulate_options options, struct client *client, char *file, const char *argument)
-{
-    OWNED(text_builder) label = {0};
-    OWNED(pipeline_name) name = {0};
-    OWNED(deployed_program) program = {0};
-    if (argument != NULL) text_append_cstr(&label, argument);
-    int exit_code = argument != NULL ? EXIT_OK : find_pipeline(client, file, &label);
-    if (argument != NULL && strchr(argument, '/') == NULL) exit_code = complete_name(client, &label);
-    if (exit_code != EXIT_OK) return exit_code;
-    if (!pipeline_name_parse("simulate", text_builder_cstr(&label), &name)) return EXIT_USAGE;
-    exit_code = deployed_program_fetch(&program, client, name.group, name.instance);
-    if (exit_code != EXIT_OK) return exit_code;
-    struct simulate_context context = simulate_context_of(&program);
-    context.client = client;
-    context.group = name.group;
-    context.pipeline = name.instance;
-    if (file != NULL) {
-        context.source = NULL;
-        context.vpl.bundle = (struct file_bundle){0};
-        context.vpl.was_accepted = false;
-    }
-    options.program = file != NULL ? file : label.data;
-    return simulate(&options, &context);
-}
-
-/* Returns a usage error, or NULL. */
-static const char *check_history_flags(const struct simulate_options *o)
-{
-    uint64_t ms;
-    if (!history_parse_time(text_of(o->since), 0, &ms)) return "--since " HISTORY_TIME_SYNTAX;
-    if (o->until != NULL && !history_parse_time(text_of(o->until), 0, &ms)) return "--until " HISTORY_TIME_SYNTAX;
-    if (o->state != NULL || o->has_standby || o->restart_every > 0 || o->time != NULL || o->order != NULL)
-        return "--since cannot be combined with --state, --standby, --restart-every, --time or --order";
-    if (o->known.file != NULL && o->deliver == NULL) return "with --since, --connectors applies only to --deliver";
-    if ((o->program == NULL && o->events == NULL) ||
-        (o->program != NULL && o->events != NULL && is_program_file(o->program) == is_program_file(o->events)))
-        return "--since requires GROUP/PIPELINE, a .vpl file or both, and reads no events file";
-    return NULL;
-}
-
-/* The two arguments are a program file and a pipeline, in any order. One of them may be missing. */
-static int simulate_history(const struct simulate_options *options)
-{
-    const char *problem = check_history_flags(options);
-    if (problem != NULL) return command_usage("simulate", "%s", problem);
-    bool is_file_first =
-        is_program_file(options->program) || (options->program == NULL && !is_program_file(options->events));
-    char *file = is_file_first ? options->program : options->events;
-    struct client client;
-    struct client_options connection = known_connectors_client_options(&options->known);
-    if (connection.servers.count == 0) connection.servers = options->cluster;
-    discovery_fill(&connection);
-    int exit_code = client_open(&client, &connection);
-    if (exit_code != EXIT_OK) return exit_code;
-    exit_code = simulate_pipeline(*options, &client, file, is_file_first ? options->events : options->program);
-    (void)client_close(&client, exit_code); /* A history does not depend on a leader. */
-    return exit_code;
-}
-
-static bool is_valid_end_mode(const char *end)
-{
-    return strcmp(end, "run-out") == 0 || strcmp(end, "flush") == 0 || strcmp(end, "drop") == 0;
-}
-
-int simulate_with(int argc, char **argv, const struct simulate_context *context)
-{
-    struct simulate_options options = {0};
-    OWNED(option_rest) rest = {0};
-    int exit_code = EXIT_OK;
-    if (!command_options("simulate", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code))
-        return exit_code;
-    struct event_file_flags flags = input_flags(&options);
-    const char *flags_error = event_file_check_flags(&flags);
-    options.is_verbose |= options.has_reasons;
-    option_rest_take(&rest, &options.program);
-    option_rest_take(&rest, &options.events);
-    bool reads_history = options.since != NULL;
-    if (options.end == NULL) options.end = mem_strdup(reads_history && options.deliver == NULL ? "drop" : "run-out");
-    if (!reads_history && options.deliver != NULL)
-        exit_code =
-            command_usage("simulate", "--deliver requires the history of a pipeline: GROUP/PIPELINE --since 24h");
-    else if (!reads_history && (options.program == NULL || options.events == NULL || options.until != NULL))
-        exit_code = command_usage("simulate", "expected a program and a file of events: perun simulate PROGRAM EVENTS, "
-                                              "or perun simulate GROUP/PIPELINE --since 24h");
-    else if (text_is(text_of(options.program), "-") && text_is(text_of(options.events), "-"))
-        exit_code = command_usage("simulate", "the program and the events cannot both be standard input");
-    else if (rest.positional_count > 0)
-        exit_code = command_usage("simulate", "unexpected argument %s", rest.positional[0]);
-    else if (flags_error != NULL)
-        exit_code = command_usage("simulate", "%s", flags_error);
-    else if (!is_valid_end_mode(options.end))
-        exit_code = command_usage("simulate", "--end must be run-out, flush or drop");
-    else
-        exit_code = reads_history ? simulate_history(&options) : simulate(&options, context);
-    options_free(option_rows, ARRAY_COUNT(option_rows), &options);
-    return exit_code;
-}
-
-int cmd_simulate(int argc, char **argv)
-{
-    return simulate_with(argc, argv, NULL);
 }

@@ -1,10 +1,18 @@
-/* Lets `perun test` and `perun why` run a simulation. Main thread only. */
+/* Runs a simulation for `perun simulate` and `perun test`. Main thread only. */
 #pragma once
 
-#include "cli/local/deployed_program.h"
+#include "cli/local/event_file.h"
+#include "cli/local/known_connectors.h"
 #include "common/base/bytes.h"
 #include "common/json/value.h"
 #include "common/vpl/program/program.h"
+
+struct simulate_options {
+#define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)
+#include "cli/commands/simulate_options.def"
+#undef X
+    struct known_connectors_options known;
+};
 
 struct simulate_context {
     struct vpl_options vpl; /* Compiler options, including the cluster's connectors. */
@@ -18,6 +26,8 @@ struct simulate_context {
     bool is_test; /* The simulation fails if its messages match no source. */
     bool is_site; /* --program is a folder. Its rules run together and receive each other's outputs. */
 };
-struct simulate_context simulate_context_of(const struct deployed_program *program); /* Borrows *program. */
+struct event_file_flags simulate_input_flags(const struct simulate_options *options); /* Borrows the strings. */
+/* Runs one simulation with valid options and returns its exit code. `context` is borrowed and may be NULL. */
+int simulate_run(const struct simulate_options *options, const struct simulate_context *context);
 /* Runs `perun simulate` with the given arguments and returns its exit code. `context` is borrowed and may be NULL. */
 int simulate_with(int argc, char **argv, const struct simulate_context *context);

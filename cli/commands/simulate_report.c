@@ -35,7 +35,7 @@ static void print_time_problems(const struct simulation *s)
         screen_sanitize(&line);
         fprintf(stderr, "%s)\n", text_builder_cstr(&line));
     }
-    if (s->late.count > 0 && s->client == NULL && !s->input->is_in_time_order && !s->is_embedded && !is_handwritten)
+    if (s->late.count > 0 && s->client == NULL && !s->input->is_in_time_order && s->has_statistics && !is_handwritten)
         fprintf(stderr, "if the events are not in arrival order, sort them with --order time\n");
 }
 
@@ -173,8 +173,8 @@ static void print_summary(const struct simulation *s, uint64_t start_ns)
     print_limits(s);
     if (s->events > 0) missing_fields_print(&s->missing, s->file.pipeline);
     if (s->checkpoint != NULL && s->events + s->input->reader.bad_lines == 0)
-        fprintf(stderr, "perun why: %s contains no events\n", s->options->events);
-    if (s->is_embedded) return;
+        fprintf(stderr, "perun simulate: %s contains no events\n", s->options->events);
+    if (!s->has_statistics) return;
     print_rule_metrics(s);
     /* Keep stdout valid NDJSON, unless --quiet suppresses the outputs. */
     FILE *out = s->options->is_quiet ? stdout : stderr;
@@ -232,8 +232,8 @@ static bool check_event_times(const struct simulation *s)
 {
     struct pipeline_time_progress progress = pipeline_time_progress(s->file.pipeline);
     if (s->untimed == 0 || progress.events > 0 || progress.watermark_ms != INT64_MIN) return true;
-    if (s->is_embedded && s->outputs > 0) return true;
-    fprintf(stderr, "perun %s: %s: no event has a valid time in the field that `time:` names\n", s->command,
+    if (!s->has_statistics && s->outputs > 0) return true;
+    fprintf(stderr, "perun simulate: %s: no event has a valid time in the field that `time:` names\n",
             s->file.files[0].name);
     return false;
 }

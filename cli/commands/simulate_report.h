@@ -1,21 +1,13 @@
-/* The state of a simulation, which cmd_simulate.c runs, and the report at its end. Main thread only. */
+/* The state of a simulation, which simulate.c runs, and the report at its end. Main thread only. */
 #pragma once
 
 #include "cli/client/input_history.h"
-#include "cli/local/event_file.h"
-#include "cli/local/known_connectors.h"
+#include "cli/commands/simulate.h"
 #include "cli/local/program_file.h"
 #include "cli/local/site.h"
 #include "common/engine/diagnose/explanation.h"
 #include "common/engine/time/time_field.h"
 #include "common/history/replay.h"
-
-struct simulate_options {
-#define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)
-#include "cli/commands/simulate_options.def"
-#undef X
-    struct known_connectors_options known;
-};
 
 struct discarded { /* Counts the events that were discarded for one cause (rejected, unrouted or late). */
     uint64_t count;
@@ -40,7 +32,6 @@ struct simulations {
 struct simulation {
     struct simulations *site;
     const struct simulate_options *options;
-    const char *command; /* Command name to use in error messages. */
     const struct bytes_buffer *checkpoint; /* State of a deployed pipeline to start from, or NULL. */
     struct program_file file;
     struct pipeline_options pipeline;
@@ -71,7 +62,7 @@ struct simulation {
     struct simulation *standby; /* Second simulation that processes the same inputs silently, or NULL. */
     bool is_standby;
     struct bytes_buffer recorded; /* Outputs and outcomes since the primary and the standby were last compared. */
-    bool is_embedded; /* Called by `perun test` or `perun why`, which print no statistics. */
+    bool has_statistics; /* False for a test, and for a simulation on the state of a deployed pipeline. */
 };
 
 /* Events are identified by line wherever their number would differ from their position in the file. */

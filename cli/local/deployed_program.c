@@ -70,6 +70,18 @@ int deployed_program_fetch(struct deployed_program *out, struct client *client, 
     return EXIT_FAILED;
 }
 
+int deployed_program_list_replicas(struct option_list *out, struct client *client, const char *group,
+                                   const char *pipeline)
+{
+    OWNED(client_response) listing = {0};
+    int exit_code = client_get_object(client, "/pipeline-groups/", group, "", &listing);
+    for (const struct json *p = json_first(json_get(listing.json, "placements")); p != NULL; p = json_next(p)) {
+        struct text whole = text_of(json_text_or(p, "pipeline_name", "")), name, replica;
+        if (text_cut(whole, '#', &name, &replica) && text_is(name, pipeline)) option_list_add(out, whole);
+    }
+    return exit_code;
+}
+
 void deployed_program_free(struct deployed_program *program)
 {
     client_response_free(&program->version);

@@ -21,4 +21,7 @@ struct deployed_program { /* The strings are valid until deployed_program_free. 
  * code. The caller zeroes *out before, and frees it in either case. */
 int deployed_program_fetch(struct deployed_program *out, struct client *client, const char *group,
                            const char *pipeline);
+/* Appends the names of a pipeline's replicas or shards, such as "px#0", if it has any. Returns an exit code. */
+int deployed_program_list_replicas(struct option_list *out, struct client *client, const char *group,
+                                   const char *pipeline);
 void deployed_program_free(struct deployed_program *program);

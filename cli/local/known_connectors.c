@@ -104,7 +104,7 @@ struct client_options known_connectors_client_options(const struct known_connect
                                    .tls_client_cert = options->tls_client_cert,
                                    .tls_client_key = options->tls_client_key,
                                    .output = "table",
-                                   .timeout = 10};
+                                   .timeout = options->timeout};
 }
 
 static int load_from_cluster(struct known_connectors *known, const struct known_connectors_options *options)

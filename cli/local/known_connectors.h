@@ -8,6 +8,7 @@
 struct known_connectors_options { /* Values of the flags in known_connectors.def. */
     char *file;
     struct option_list servers;
+    double timeout;
     char *api_key;
     char *tls_ca_cert;
     char *tls_client_cert;

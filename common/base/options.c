@@ -10,7 +10,7 @@
 /* Returns part `n` of "flag|alias|$VARIABLE", or an empty string. */
 static struct text names_part(const struct option *option, unsigned n)
 {
-    struct text rest = text_of(option->names), part = rest;
+    struct text rest = text_slice(option->names, strcspn(option->names, OPTION_DESTRUCTIVE)), part = rest;
     for (unsigned i = 0; i <= n; i++)
         if (!text_cut(rest, '|', &part, &rest) && i < n) return text_slice(NULL, 0);
     return part;
@@ -23,6 +23,11 @@ static bool has_name(const struct option *option, struct text name)
         if (part.length > 0 && part.data[0] != '$' && text_equal(part, name)) return true;
     }
     return false;
+}
+
+static bool is_destructive(const struct option *option)
+{
+    return text_ends_with(text_of(option->names), OPTION_DESTRUCTIVE);
 }
 
 static const struct option *find(const struct option *table, size_t count, struct text name)
@@ -147,7 +152,7 @@ bool options_is_misspelt(const struct option *table, size_t count, struct text v
     struct nearest nearest = nearest_start(variable);
     struct text name;
     for (size_t i = 0; i < count; i++)
-        if (variable_name(&table[i], &names)) text_append_char(&names, ' ');
+        if (!is_destructive(&table[i]) && variable_name(&table[i], &names)) text_append_char(&names, ' ');
     for (struct text rest = text_builder_view(&names); text_cut(rest, ' ', &name, &rest);) {
         if (text_equal(name, variable)) return false;
         nearest_offer(&nearest, name);
@@ -165,46 +170,52 @@ static bool is_injected(const char *name, const char *value)
     return text_ends_with(text_of(name), "_PORT") && strstr(value, "://") != NULL;
 }
 
-static int set_from_environment(const struct option *option, void *target, const struct option_sources *sources,
-                                bool *is_set, struct text_builder *why)
+/* Returns the option's value in the environment or else in the config file, and appends its source to *origin. Returns
+ * NULL if neither sets it. */
+static const char *find_setting(const struct option *option, const struct option_sources *sources,
+                                struct text_builder *origin)
 {
-    OWNED(text_builder) name = {0};
-    int rc = 0;
-    if (sources->variable != NULL && variable_name(option, &name)) {
-        const char *value = sources->variable(text_builder_cstr(&name));
-        if (value != NULL && value[0] != '\0' && !is_injected(text_builder_cstr(&name), value)) {
-            *is_set = true;
-            rc = set_value(option, target, text_of(value), text_builder_cstr(&name), why);
-        }
+    if (sources->variable != NULL && variable_name(option, origin)) {
+        const char *value = sources->variable(text_builder_cstr(origin));
+        if (value != NULL && value[0] != '\0' && !is_injected(text_builder_cstr(origin), value)) return value;
+        text_builder_free(origin);
     }
-    return rc;
-}
-
-static int set_from_config(const struct option *option, void *target, const struct option_sources *sources,
-                           bool *is_set, struct text_builder *why)
-{
-    if (sources->config == NULL) return 0;
-    for (unsigned i = 0; i < 4; i++) {
+    for (unsigned i = 0; sources->config != NULL && i < 4; i++) {
         struct text part = names_part(option, i);
         const char *value = part.length == 0 ? NULL : map_get(sources->config, part);
         if (value == NULL) continue;
-        OWNED(text_builder) origin = {0};
-        text_append_format(&origin, "'%.*s' in the config file", TEXT_ARGS(part));
-        *is_set = true;
-        return set_value(option, target, text_of(value), text_builder_cstr(&origin), why);
+        text_append_format(origin, "'%.*s' in the config file", TEXT_ARGS(part));
+        return value;
     }
-    return 0;
+    return NULL;
+}
+
+static void warn_of_destructive_setting(const struct option *option, const char *value, const char *origin,
+                                        struct option_list *warnings)
+{
+    OWNED(text_builder) warning = {0};
+    bool is_on = true;
+    if (bool_parse(text_of(value), &is_on) == 0 && !is_on) return;
+    text_append_format(&warning, "ignoring %s; --%.*s can destroy data, so it counts only on the command line", origin,
+                       TEXT_ARGS(names_part(option, 0)));
+    option_list_add(warnings, text_builder_view(&warning));
 }
 
 static int fill_unset_options(const struct option *table, size_t count, void *target,
-                              const struct option_sources *sources, const bool *seen, struct text_builder *why)
+                              const struct option_sources *sources, const bool *seen, struct option_rest *rest,
+                              struct text_builder *why)
 {
-    for (size_t i = 0; i < count; i++) {
-        bool is_set = seen[i];
-        int rc = is_set ? 0 : set_from_environment(&table[i], target, sources, &is_set, why);
-        if (rc == 0 && !is_set) rc = set_from_config(&table[i], target, sources, &is_set, why);
-        if (rc == 0 && !is_set && table[i].fallback != NULL)
-            rc = set_value(&table[i], target, text_of(table[i].fallback), "default", why);
+    for (const struct option *option = table; option < table + count; option++) {
+        OWNED(text_builder) origin = {0};
+        if (seen[option - table]) continue;
+        const char *value = find_setting(option, sources, &origin);
+        int rc = 0;
+        if (value != NULL && is_destructive(option))
+            warn_of_destructive_setting(option, value, text_builder_cstr(&origin), &rest->warnings);
+        if (value != NULL && !is_destructive(option))
+            rc = set_value(option, target, text_of(value), text_builder_cstr(&origin), why);
+        else if (option->fallback != NULL)
+            rc = set_value(option, target, text_of(option->fallback), "default", why);
         if (rc != 0) return rc;
     }
     return 0;
@@ -295,7 +306,7 @@ int options_parse(const struct option *table, size_t count, void *target, const 
     *rest = (struct option_rest){0};
     int rc = parse_arguments(table, count, target, sources, rest, seen, why);
     if (rc == 0 && !rest->is_help) rc = check_config(table, count, sources->config, why);
-    if (rc == 0 && !rest->is_help) rc = fill_unset_options(table, count, target, sources, seen, why);
+    if (rc == 0 && !rest->is_help) rc = fill_unset_options(table, count, target, sources, seen, rest, why);
     free(seen);
     if (rc != 0) {
         options_free(table, count, target);
@@ -319,7 +330,8 @@ void options_help(const struct option *table, size_t count, struct text_builder 
         text_append_format(out, "  %-34s  %s", text_builder_cstr(&left), table[i].help);
         if (table[i].fallback != NULL && table[i].fallback[0] != '\0')
             text_append_format(out, " [%s]", table[i].fallback);
-        if (variable_name(&table[i], &variable)) text_append_format(out, " (%s)", text_builder_cstr(&variable));
+        if (!is_destructive(&table[i]) && variable_name(&table[i], &variable))
+            text_append_format(out, " (%s)", text_builder_cstr(&variable));
         text_append_char(out, '\n');
     }
 }
@@ -343,5 +355,6 @@ void option_rest_take(struct option_rest *rest, char **field)
 void option_rest_free(struct option_rest *rest)
 {
     free(rest->positional);
+    option_list_free(&rest->warnings);
     *rest = (struct option_rest){0};
 }

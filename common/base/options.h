@@ -32,6 +32,10 @@ struct option {
     const char *help; /* NULL hides the option from the help, from completion and from suggestions. */
 };
 
+/* Append this to the `names` of a flag that confirms a destructive action. Only the command line can set such a flag,
+ * because a variable or a config key would also confirm every later command. Those cause a warning instead. */
+#define OPTION_DESTRUCTIVE "!"
+
 /* These macros expand options.def rows of the form X(field, "names", KIND, "default", "help"). Define X with OPTION_ROW
  * to build the option table, and with OPTION_FIELD to declare the fields of the target struct. */
 #define OPTION_ROW(type, field, names_text, kind_name, fallback_text, help_text) \
@@ -60,6 +64,7 @@ struct option_sources {
 struct option_rest {
     char **positional; /* The array is owned, but its strings are borrowed from argv. */
     size_t positional_count;
+    struct option_list warnings; /* One for each ignored setting of a destructive flag. The caller prints them. */
     bool is_help; /* --help or -h was given, and parsing stopped there. */
 };
 

@@ -138,7 +138,7 @@ static void on_checkpoint_part(void *arg, const struct http_response *response)
     if (checkpoint->parts > 0) checkpoint->call.part = checkpoint->call.part == NO_PART ? 0 : checkpoint->call.part + 1;
     if (checkpoint->parts > LIMIT_CHECKPOINT_BYTES_MAX / LIMIT_STATE_PART_BYTES) {
         request_fail(req, 413, "body_too_large",
-                     "The state is too large for one response. Use 'perun backup save' or 'perun why'");
+                     "The state is too large for one response. Use 'perun backup save' or 'perun simulate'");
     } else if (checkpoint->call.part == checkpoint->parts) {
         text_append_cstr(&req->response, "\"}}");
         request_respond(req, 200, text_builder_view(&req->response));

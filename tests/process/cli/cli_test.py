@@ -101,8 +101,8 @@ def test_documented_commands_produce_the_documented_output(single, tmp_path):
         assert (result.returncode, result.stdout) == (0, command.string[command.end() :]), result
 
 
-def test_why_uses_the_state_of_a_running_pipeline_without_changing_it(single):
-    """When `perun why` runs, the window contains the events 3, 4, 5 and 6."""
+def test_simulate_uses_the_state_of_a_running_pipeline_without_changing_it(single):
+    """When the simulation starts, the window contains the events 3, 4, 5 and 6."""
     single.add_mqtt_connector()
     source = 'stream Fives = SensorReading.from(mq, topic: "in/0").where(seq > 2).window(5).aggregate(sum: sum(seq)).having(sum > 30).to(mq, topic: "out")\n'
     assert (
@@ -123,32 +123,33 @@ def test_why_uses_the_state_of_a_running_pipeline_without_changing_it(single):
     wait_until(lambda: inputs_processed() == 7, 30, "the inputs to be processed")
     event_lines = '>in/0 {"event_type":"SensorReading","seq":1}\n>in/0 {"event_type":"SensorReading","seq":7}\n'
     for _ in range(2):
-        result = perun(single, "why", "why/p", "-", stdin=event_lines)
+        result = perun(single, "simulate", "why/p", "-", stdin=event_lines)
         assert result.returncode == 0 and [
             line for line in result.stderr.splitlines() if line.startswith("event ")
         ] == [
             "event 1: filtered: seq > 2 is false (seq = 1)",
             "event 2: filtered: sum > 30 is false (sum = 25)",
         ], result
-    result = perun(single, "why", "why/p", "-", stdin=event_lines.replace('"seq":7', '"seq":17'))
-    assert json.loads(result.stdout.strip().split("\t")[-1])["sum"] == 35 and inputs_processed() == 7, result
+    result = perun(single, "simulate", "why/p", "-", stdin=event_lines.replace('"seq":7', '"seq":17'))
+    assert json.loads(result.stdout)["sum"] == 35 and inputs_processed() == 7, result
     recorded = '{"tst":"2026-03-02T11:10:00.000000Z+0100","topic":"in/0","payloadlen":10,"payload":{"seq":17}}\n'
     for recording in ('in/0 {"seq":17}\n', recorded):
-        assert '"sum":35' in perun(single, "why", "why/p", "-", stdin=recording).stdout
+        assert '"sum":35' in perun(single, "simulate", "why/p", "-", stdin=recording).stdout
     pretty = json.dumps({"event_type": "SensorReading", "seq": 1}, indent=2)  # Pretty-printed JSON is also accepted.
     for end in ("", "\n"):
-        result = perun(single, "why", "why/p", "-", stdin=pretty + end)
+        result = perun(single, "simulate", "why/p", "-", stdin=pretty + end)
         assert (result.returncode, result.stdout, result.stderr) == (
             0,
             "",
             "event 1: filtered: seq > 2 is false (seq = 1)\n",
         ), result
-    assert perun(single, "why", "why/p", "-", "-o", "json", stdin=pretty).returncode == 2
-    assert perun(single, "why", "why/absent", "-", stdin="").returncode == 1
+    assert perun(single, "simulate", "why/p", "-", "--state", "saved.json", stdin=pretty).returncode == 2
+    assert "why/p is not a file" in perun(None, "simulate", "why/p", "-", stdin=pretty).stderr
+    assert perun(single, "simulate", "why/absent", "-", stdin="").returncode == 1
     assert perun(single, "delete", "group", "why").returncode == 0
 
 
-def test_why_reports_the_outcome_for_each_replica(single, tmp_path):
+def test_simulate_reports_the_outcome_for_each_replica(single, tmp_path):
     single.add_mqtt_connector()
     source = 'stream A = R.from(mq, topic: "in").where(v > 2).to(mq, topic: "out")'
     group = {"name": "g", "pipelines": [{"name": "p", "source": source, "replicas": 2, "partition_key": "id"}]}
@@ -160,10 +161,10 @@ def test_why_reports_the_outcome_for_each_replica(single, tmp_path):
         for outcome in ("unmatched: handled by another replica", "filtered: v > 2 is false (v = 1)")
     )
     for events in "-", "/dev/stdin", str(tmp_path / "asked"):
-        result = perun(single, "why", "g/p", events, stdin=event_lines)
+        result = perun(single, "simulate", "g/p", events, stdin=event_lines)
         assert (result.returncode, result.stderr.splitlines()) == (0, ["g/p#0:", *other, "g/p#1:", *own]), result
-    assert perun(single, "why", "g/p#0", "-", stdin=event_lines).stderr.splitlines() == other
-    assert perun(single, "why", "g/p#0", "-", stdin="").stderr == "perun why: - contains no events\n"
+    assert perun(single, "simulate", "g/p#0", "-", stdin=event_lines).stderr.splitlines() == other
+    assert perun(single, "simulate", "g/p#0", "-", stdin="").stderr == "perun simulate: - contains no events\n"
 
 
 def test_diff_does_not_report_a_rescale_as_a_migration(single):
@@ -367,7 +368,7 @@ def on_terminal(columns, *argv, exit_code=0):
 
 
 def test_control_characters_are_escaped_on_a_terminal(single, tmp_path):
-    """Ordinary non-ASCII text is not escaped. Events that `perun why` writes to a pipe are also unchanged."""
+    """Ordinary non-ASCII text is not escaped. Events that `perun simulate` writes to a pipe are also unchanged."""
     words, controls, escaped = "炉 می\u200cخواهم ", "\u202e\u2066\u009b\U000e0041", r"\u202e\u2066\u009b\udb40\udc41"
     server = ["--server", single.peer_urls[0]]
     single.add_mqtt_connector()
@@ -383,20 +384,20 @@ def test_control_characters_are_escaped_on_a_terminal(single, tmp_path):
     # The event is larger than the output buffer, so a buffer boundary splits a UTF-8 character.
     event = f'{{"event_type":"E","text":"{(words + controls) * 5000}"}}'
     (tmp_path / "event").write_text(f">in {event}\n")
-    why = ["why", "g", "p", str(tmp_path / "event")]
+    simulate = ["simulate", "g/p", str(tmp_path / "event"), "--topic"]
     for argv, exit_code in (
         (["get", "connectors"], 0),
         (["describe", "connector", "odd"], 0),
         (["diff", str(tmp_path / "next")], 6),
-        (why, 0),
+        (simulate, 0),
         (["describe", "group", words + controls], 1),
         (["trace", "g", words + controls], 1),
     ):
         text = on_terminal(200, *argv, *server, exit_code=exit_code)
         assert words + escaped in text and not set(text) & set(controls + "\x1b"), (argv, text[:500])
     assert (
-        on_terminal(200, *why, *server).count(words + escaped) == 5000
-        and perun(single, *why).stdout == f"out\t{event}\n"
+        on_terminal(200, *simulate, *server).count(words + escaped) == 5000
+        and perun(single, *simulate).stdout == f"out\t{event}\n"
     )
     assert json.loads(on_terminal(200, "get", "connectors", "-o", "json", *server)) == json.loads(
         perun(single, "get", "connectors", "-o", "json").stdout
@@ -651,7 +652,6 @@ def test_every_client_command_explains_connection_and_authorization_errors(tmp_p
         (tmp_path / "p.vpl").write_text(filter_program("a", "b"))
         read_only = [
             "diff g.json",
-            "explain g.json",
             "doctor",
             "get pipelines",
             "describe pipeline filters/p0",
@@ -678,12 +678,12 @@ def test_every_client_command_explains_connection_and_authorization_errors(tmp_p
             "members remove 1",
             "leader transfer",
             "backup save copy",
-            "why filters/p0 p.vpl",
+            "simulate filters/p0 p.vpl",
             "tail filters",
             "state filters",
             "rebalance",
         ]
-        local = {"run", "init", "invite", "check", "test", "simulate", "coordinator", "worker", "completion"}
+        local = {"run", "init", "invite", "check", "test", "coordinator", "worker", "completion"}
         assert {line.split()[0] for line in read_only + others} == set(listed_commands()) - local
         for line in read_only + others:
             argv = [str(tmp_path / word) if word in ("g.json", "p.vpl", "copy") else word for word in line.split()]

@@ -1,4 +1,4 @@
-"""Tests `perun diff`, `apply --dry-run`, `explain` and `rollback`, and the parsing of spec files."""
+"""Tests `perun diff`, `apply --dry-run` and `rollback`, and the parsing of spec files."""
 import json
 import os
 import pty
@@ -76,6 +76,9 @@ group plant: changed
     + stream Other = X.from(mq, topic: "in/9")
     worker_selector: {{}} -> {{"zone":"a"}}
   pipeline more: new, on w1, w1
+plant/hot: cannot be placed: no worker is eligible
+  WORKER  ELIGIBLE  REASON
+  w1      no        labels do not match
 """
     for command, code in ((["diff"], 6), (["apply", "--dry-run"], 0)):
         result = perun(single, *command, spec)
@@ -356,28 +359,24 @@ def test_diff_reports_only_effective_changes(single, tmp_path):
         assert result.returncode == 6 and output in result.stdout and "s3cret" not in result.stdout.lower(), result
 
 
-def test_explain_shows_placement_decisions(single, tmp_path):
+def test_diff_explains_placements(single, tmp_path):
     spec = write_specs(tmp_path, single)
+    result = perun(single, "diff", spec, "--placement")
+    assert result.returncode == 1 and "cannot be checked until the new connectors exist" in result.stderr, result
     assert perun(single, "apply", spec).returncode == 0
-    result = perun(single, "explain", spec)
-    assert result.returncode == 0 and result.stdout.startswith(
-        "plant/hot: on w1: stays on its current worker\n  WORKER  ELIGIBLE  REASON\n  w1      yes  "
+    assert perun(single, "pause", "plant").returncode == 0
+    assert "WORKER" not in perun(single, "diff", spec).stdout
+    assert perun(single, "resume", "plant").returncode == 0
+    result = perun(single, "diff", spec, "--placement")
+    assert result.returncode == 0 and (
+        "\nplant/hot: on w1: stays on its current worker\n  WORKER  ELIGIBLE  REASON\n  w1      yes  " in result.stdout
     ), result
     change(spec, group=lambda g: g["pipelines"][0].update(worker_selector={"zone": "a"}))
-    result = perun(single, "explain", spec)
-    assert (result.returncode, result.stdout) == (
-        1,
-        "plant/hot: cannot be placed: no worker is eligible\n  WORKER  ELIGIBLE  REASON\n  w1      no        labels do not match\n",
-    ), result
-    assert json.loads(perun(single, "explain", spec, "-o", "json").stdout)["feasible"] is False
-
-
-def test_explain_warns_that_it_ignores_connectors_in_the_file(single, tmp_path):
-    result = perun(single, "explain", write_specs(tmp_path, single))
-    assert (result.returncode, result.stderr.splitlines()[0]) == (
-        1,
-        "perun: group plant: explain uses only connectors that exist in the cluster; apply the new connectors first",
-    )
+    result = perun(single, "diff", spec, "--placement")
+    assert result.returncode == 1 and "\nplant/hot: cannot be placed: no worker is eligible\n" in result.stdout, result
+    result = perun(single, "diff", spec, "-o", "json")
+    connector, group = map(json.loads, result.stdout.splitlines())
+    assert (result.returncode, connector["name"], group["feasible"]) == (6, "mq", False), result
 
 
 def test_the_paho_warning_follows_the_current_cluster_connector(single, tmp_path):

@@ -398,7 +398,7 @@ def test_large_state_is_not_copied_for_tracing():
             trace.lines(1)
             publish(source, ["{}"])
             assert (
-                "unknown: the pipeline's state is too large for live tracing; use `perun why` instead"
+                "unknown: the pipeline's state is too large for live tracing; use `perun simulate` instead"
                 in trace.lines(1)[0]
             )
         source.close()
@@ -450,7 +450,8 @@ def test_trace_follows_a_rescale_and_exits_when_the_group_is_deleted(tmp_path):
             event = tmp_path / "event.evt"
             event.write_text('>in/1 {"dev":1}\n')
             whys = sorted(
-                perun(cluster, "why", f"g/p#{replica}", str(event), "--api-key", "secret").stderr for replica in (0, 1)
+                perun(cluster, "simulate", f"g/p#{replica}", str(event), "--api-key", "secret").stderr
+                for replica in (0, 1)
             )
             assert whys == ["event 1: out: out/a\n", "event 1: unmatched: handled by another replica\n"], whys
             response = cluster.api().put(
@@ -601,7 +602,7 @@ def test_viewer_sees_failure_causes_but_cannot_access_the_worker(tmp_path):
 
 def test_why_uses_the_pipeline_name_in_diagnostics(single):
     deploy(single, FILTER + "stream Lost = Nothing.where(x > 1)\n")
-    output = perun(single, "why", "g/p", "-", stdin="").stderr
+    output = perun(single, "simulate", "g/p", "-", stdin="").stderr
     assert output.startswith("g/p:4:15: warning W031"), output
 
 

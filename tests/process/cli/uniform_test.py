@@ -21,7 +21,7 @@ WITH_FLAGS = [f"{name} {sub}".strip() for name in VISIBLE if name in SUBCOMMANDS
 # A command with a new placeholder must add it here, and to the rules below if it is a file or a name.
 FILES = {"PATH", "FILE", "PROGRAM", "EVENTS"}
 NAMES = {"GROUP", "GROUP/PIPELINE", "GROUP[/PIPELINE]"}
-OTHERS = {"ADDRESS", "CONNECTOR", "DIR", "DURATION", "KIND", "NAME", "NODE", "TEXT", "URL", "VERSION", "WORKER"}
+OTHERS = {"ADDRESS", "CONNECTOR", "DIR", "DURATION", "KIND", "NAME", "NODE", "TEXT", "TIME", "URL", "VERSION", "WORKER"}
 
 # A command line for each command that reads files, and whether its last file can be standard input.
 FILE_COMMANDS = {
@@ -30,9 +30,7 @@ FILE_COMMANDS = {
     "test": ("p.vpl", False),
     "apply": ("solo.json", True),
     "diff": ("solo.json", True),
-    "explain": ("solo.json", True),
     "simulate": ("p.vpl p.evt", True),
-    "why": ("solo/p p.evt", True),
     "backup": ("inspect saved.backup", True),
     "validate": ("p.vpl", True),
 }
@@ -42,7 +40,7 @@ NAME_COMMANDS = {
     "tail": ("", "running on w1"),
     "trace": ("", "running on w1"),
     "state": ("", "no state is stored"),
-    "why": ("p.evt", "SensorReading"),
+    "simulate": ("p.evt", "SensorReading"),
     "history": ("", "^VERSION"),
     "export": ("", 'name: "?{group}'),
     "acknowledge": ("", "^{group}/p"),
@@ -95,8 +93,8 @@ def site(tmp_path_factory):
     )
     with Cluster(coordinators=1, workers=1) as cluster:
 
-        def run(line, stdin=None, interrupt_after=None):
-            env = {"PERUN_SERVER": cluster.peer_urls[0], "PERUN_WAIT": "1m", "PERUN_TIMEOUT": "70s"}
+        def run(line, stdin=None, interrupt_after=None, **variables):
+            env = {"PERUN_SERVER": cluster.peer_urls[0], "PERUN_WAIT": "1m", "PERUN_TIMEOUT": "70s", **variables}
             with open(folder / stdin if stdin else os.devnull, "rb") as source, subprocess.Popen(
                 ["/usr/bin/timeout", "--foreground", "120", binary(), *line.split()],
                 env=env,
@@ -125,7 +123,7 @@ def test_the_tables_cover_every_command():
     assert {name for name in VISIBLE if placeholders(name) & FILES} - {"init", "invite"} == set(FILE_COMMANDS) - {
         "validate"
     }
-    assert {name for name in VISIBLE if placeholders(name) & NAMES} - {"simulate"} == set(NAME_COMMANDS)
+    assert {name for name in VISIBLE if placeholders(name) & NAMES} == set(NAME_COMMANDS)
 
 
 @pytest.mark.parametrize("command", FILE_COMMANDS)
@@ -175,14 +173,15 @@ def test_names_from_get_pipelines_work_in_every_command(site, command):
     rest, found = NAME_COMMANDS[command]
     assert sorted(wait_for_names()) == ["pair/p", "pair/q", "solo/p", "wide/p#0", "wide/p#1"]
     assert expect("solo/absent", "absent") == 1
-    for malformed in "solo/", "/p", "solo/p/x":
+    takes_program = "PROGRAM" in placeholders(command)  # An absolute path, or a second word, is then a file.
+    for malformed in ["solo/", "solo/p/x"] + ["/p"] * (not takes_program):
         assert expect(malformed, "is not a name of the form GROUP or GROUP/PIPELINE") == 2
     if command in DESTRUCTIVE:
         assert expect("wide/p#1", "changes all replicas") == 2
     else:
         assert expect("wide/p#1", found.format(group="wide")) == 0
     has_kind = "KIND" in placeholders(command)
-    for name in ["solo/p", "pipeline solo/p"] if has_kind else ["solo/p", "solo", "solo p"]:
+    for name in ["solo/p", "pipeline solo/p"] if has_kind else ["solo/p", "solo"] + ["solo p"] * (not takes_program):
         assert expect(name, found.format(group="solo")) == (command in ("rollback", "delete"))
 
 
@@ -232,5 +231,28 @@ def test_the_help_is_short_and_omits_compatibility_spellings():
     for command, flags in HIDDEN_FLAGS.items():
         assert not {flag.split("=")[0][2:] for flag in flags} & {flag for flag, _, _ in flags_of(command)}
         assert "unknown flag '--stop-here'" in perun(None, command, *flags, "--stop-here").stderr
-    result = perun(None, "deploy", "-f", "g.json")
-    assert result.returncode == 2 and "perun apply" in result.stderr, result
+    for removed, replacement in {"deploy": "apply", "explain": "diff", "why": "simulate"}.items():
+        result = perun(None, removed, "-f", "g.json")
+        assert result.returncode == 2 and re.fullmatch(
+            f".* replaced by 'perun {replacement} .*\n", result.stderr
+        ), result
+        assert not re.search(rf"\b{removed}\b", script)
+
+
+def test_only_the_command_line_confirms_a_destructive_action(site):
+    flags = [row for command in [*WITH_FLAGS, "coordinator recover"] for row in flags_of(command)]
+    confirming = r"yes|force|prune|update|replace|skip-.*|accept-.*|discard-.*|allow-(?!host|origin).*"
+    without_variable = {(flag, "(PERUN_" not in text) for flag, _, text in flags if flag not in ("port", "bind")}
+    assert [flag for flag, lacks in without_variable if lacks != bool(re.fullmatch(confirming, flag))] == []
+
+    (site.folder / "force.yaml").write_text("force: true\n")
+    saved = (site.folder / "saved.backup").read_bytes()
+    for result, origin in (
+        (site("backup save saved.backup", PERUN_FORCE="true"), "PERUN_FORCE"),
+        (site("-c force.yaml backup save saved.backup"), "'force' in the config file"),
+    ):
+        assert result.returncode == 1 and f"ignoring {origin}; --force" in result.stdout, result
+    assert (site.folder / "saved.backup").read_bytes() == saved
+    assert "ignoring" not in site("backup save saved.backup", PERUN_FORCE="false").stdout
+    result = site("backup save saved.backup --force", PERUN_FORCE="true")
+    assert result.returncode == 0 and "ignoring" not in result.stdout, result

@@ -377,7 +377,9 @@ def test_no_output_and_no_worker_file_contains_a_secret(tmp_path):
         plant.version = 2
         spec = plant.spec()
         (tmp_path / "spec.json").write_text(json.dumps(spec))
-        outputs |= run_commands(cluster, [[command, tmp_path / "spec.json"] for command in ("diff", "explain")])
+        outputs |= run_commands(
+            cluster, [["diff", tmp_path / "spec.json", flag] for flag in ("--placement", "-o=json")]
+        )
         deploy(cluster, spec)
         counts.check()
 

@@ -80,7 +80,7 @@ def test_apply_deploys_a_descriptor_set_and_trace_shows_the_decoded_event(plant,
         (traced,) = trace.events("input", 1)
     assert json.loads(traced["decoded"]) == json.loads(plant.take("out/json", 1)[0]) == reading
     assert traced["payload"] == "base64:" + base64.b64encode(payload).decode()
-    assert '"battery":-1' in perun(plant.cluster, "why", "proto/p", "-", stdin=f">in {traced['payload']}\n").stdout
+    assert '"battery":-1' in perun(plant.cluster, "simulate", "proto/p", "-", stdin=f">in {traced['payload']}\n").stdout
 
 
 def test_trial_reads_headers_and_shows_binary_outputs(plant):

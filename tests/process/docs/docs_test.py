@@ -421,12 +421,12 @@ def test_doctor_example_matches_output():
         )
 
 
-def test_trace_and_why_examples_match_output(single, tmp_path):
-    trace, counts, why = BLOCK.findall(read(ROOT / "docs/how-to/inspect.md"))
+def test_trace_and_simulate_examples_match_output(single, tmp_path):
+    trace, counts, sample = BLOCK.findall(read(ROOT / "docs/how-to/inspect.md"))
     program = (ROOT / "examples/first-rule/rule.vpl").read_text()
     single.add_mqtt_connector(name="plant")
     single.deploy("ovens", {"hot": program})
-    _, message, command, expected = why.splitlines()
+    _, message, command, expected = sample.splitlines()
     (tmp_path / "message.evt").write_text(message + "\n")
     env = {**os.environ, "PERUN_SERVER": single.peer_urls[0]}
     done = subprocess.run(

@@ -168,7 +168,7 @@ def test_unchanged_shards_keep_running_when_others_change(cluster, plant):
     cluster.wait_leader()
     cluster.wait_workers_ready()
     assert perun(cluster, "diff", "-", stdin=plant.run("export")).returncode == 0
-    assert "g/p#3:" in (why := plant.run("why", "g/p", "-", stdin='>plant/d/1 {"seq":1,"kind":0}\n'))
+    assert "g/p#3:" in (why := plant.run("simulate", "g/p", "-", stdin='>plant/d/1 {"seq":1,"kind":0}\n'))
     assert why.count('"site":"d"') == 1, why
 
     assert "group g was not changed" in plant.run("rollback", "g")

@@ -163,7 +163,7 @@ def test_a_large_state_is_saved_exported_and_restored(tmp_path):
 
         inject(lambda k: "x" * (12000 + k))
         (tmp_path / "in.jsonl").write_text('{"event_type": "E", "k": 999, "text": ""}')
-        assert "12999" in perun("why", "g/p", tmp_path / "in.jsonl", "--server", cluster.coordinators[0].url)
+        assert "12999" in perun("simulate", "g/p", tmp_path / "in.jsonl", "--server", cluster.coordinators[0].url)
         assert len(base64.b64decode(cluster.api().post("pipelines/g/p/checkpoint").json["checkpoint"]["state"])) > 12e6
         save(cluster)
         data = (cluster.folder / "c.backup").read_bytes()

@@ -349,8 +349,11 @@ def test_errors_name_the_cause_and_the_fix(plant):
     assert "--since must be an age" in refusal("g/p", "--since", "yesterday")
     assert plant.cluster.api().get("pipelines/g/p/inputs?until=x").status == 400
     assert "nope" in refusal("g/nope", "--since", "1h")
-    assert "must have the form GROUP/PIPELINE" in refusal("nope", "--since", "1h")
-    assert "history: g/p from" in plant.simulate("g", "--since", "1h")[1]
+    assert "nope" in refusal("nope", "--since", "1h")
+    report = plant.simulate("g", "--since", "1h")[1]
+    assert f"history: g/p from {start.isoformat(timespec='milliseconds')[:-6]}Z" in report
+    assert "starts later than --since 1h" in report
+    assert "starts later" not in plant.simulate("g", "--since", "1ms")[1]
 
     plant.deploy(LOOKUP, history="off")
     assert "`history: off`" in refusal("g/p", "--since", "1h")

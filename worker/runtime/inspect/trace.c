@@ -127,7 +127,7 @@ static void put_payload(struct json_writer *w, struct text payload)
 /* Writes a placeholder for an input that was not traced because the state is too large. */
 static void put_unknown(struct json_writer *w)
 {
-    const char *why = "the pipeline's state is too large for live tracing; use `perun why` instead";
+    const char *why = "the pipeline's state is too large for live tracing; use `perun simulate` instead";
     json_field_null(w, "outcome");
     json_field_null(w, "operator");
     json_field_cstr(w, "text", why);
