@@ -600,7 +600,7 @@ def test_viewer_sees_failure_causes_but_cannot_access_the_worker(tmp_path):
             )
 
 
-def test_why_uses_the_pipeline_name_in_diagnostics(single):
+def test_simulate_uses_the_pipeline_name_in_diagnostics(single):
     deploy(single, FILTER + "stream Lost = Nothing.where(x > 1)\n")
     output = perun(single, "simulate", "g/p", "-", stdin="").stderr
     assert output.startswith("g/p:4:15: warning W031"), output
