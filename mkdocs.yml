@@ -79,13 +79,13 @@ nav:
           - reference/vpl/compatibility.md
       - REST API:
           - reference/api/README.md
-          - reference/api/objects.md
-          - reference/api/workers.md
           - reference/api/pipeline-groups.md
-          - reference/api/placement.md
-          - reference/api/connectors.md
-          - reference/api/alarms.md
+          - reference/api/testing.md
           - reference/api/inspection.md
+          - reference/api/alarms.md
+          - reference/api/connectors.md
+          - reference/api/workers.md
+          - reference/api/monitoring.md
           - reference/api/cluster.md
           - reference/api/worker-api.md
       - reference/cli.md
@@ -93,6 +93,9 @@ nav:
       - reference/conditions.md
       - reference/metrics.md
       - reference/log-events.md
+      - reference/groups.md
+      - reference/connectors.md
+      - reference/mqtt.md
       - reference/postgresql.md
       - reference/logs.md
       - reference/kafka.md
@@ -100,7 +103,6 @@ nav:
       - reference/dead-letters.md
       - reference/http.md
       - reference/alertmanager.md
-      - reference/routes.md
       - reference/errors.md
   - Internals:
       - internals/architecture.md

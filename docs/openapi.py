@@ -1,4 +1,7 @@
-"""Builds the OpenAPI documents for coordinators and workers from the C tables and docs/openapi.yaml."""
+"""Builds the OpenAPI documents for coordinators and workers from the C tables and docs/openapi.yaml.
+
+These documents are exact. openapi_clients.py derives the served ones, and api_pages.py the REST reference.
+"""
 
 import json
 import re
@@ -87,6 +90,28 @@ def wire_properties(name):
     return properties, [key for key, _, rest in WIRE_TABLES[name] if "WIRE_REQUIRED" in rest]
 
 
+def with_base(shorthand):
+    """Resolves `extends`. The result records the name of the base schema in `x-extends`."""
+    base = DEFINITIONS["schemas"][shorthand["extends"]]
+    return {
+        **{key: value for key, value in shorthand.items() if key != "extends"},
+        "x-extends": shorthand["extends"],
+        "properties": {**base["properties"], **shorthand.get("properties", {})},
+        "describe": {**base.get("describe", {}), **shorthand.get("describe", {})},
+        "optional": base.get("optional", []) + shorthand.get("optional", []),
+    }
+
+
+def describe(objects, descriptions):
+    """Adds the texts of a `describe` section to the properties of the expanded schemas in `objects`."""
+    for names, text in descriptions.items():
+        for name in names.split(", "):
+            found = [each["properties"][name] for each in objects if name in each.get("properties", {})]
+            if not found:
+                sys.exit(f"docs/openapi.yaml:1: `describe` names the unknown property {name}: {text}")
+            found[0]["description"] = text
+
+
 def schema(shorthand):
     """Expands the shorthand notation of openapi.yaml into JSON Schema."""
     if isinstance(shorthand, list):
@@ -101,10 +126,12 @@ def schema(shorthand):
         return schema(
             {"properties": {shorthand["page"]: {"items": shorthand["of"]}, "total": "integer", "pagination": "Page"}}
         )
+    if "extends" in shorthand:
+        return schema(with_base(shorthand))
     expanded = {
         key: LIMITS[value] if str(value).startswith("LIMIT_") else value
         for key, value in shorthand.items()
-        if key not in ("optional", "wire")
+        if key not in ("optional", "wire", "describe")
     }
     if isinstance(shorthand.get("enum"), str):
         values = [value or None for value in ENUMS[shorthand["enum"]]]
@@ -125,6 +152,7 @@ def schema(shorthand):
             "required", [key for key in expanded["properties"] if key not in shorthand.get("optional", [])]
         )
         expanded.setdefault("additionalProperties", False)
+        describe([expanded], shorthand.get("describe", {}))
     if "items" in expanded:
         expanded["items"] = schema(expanded["items"])
     if not isinstance(expanded.get("additionalProperties", True), bool):
@@ -141,7 +169,10 @@ def schema(shorthand):
 
 
 def nullable(expanded):
-    return expanded if "null" in expanded.get("type", "") else {"anyOf": [expanded, {"type": "null"}]}
+    if "null" in expanded.get("type", ""):
+        return expanded
+    description = {key: expanded.pop(key) for key in ["description"] if key in expanded}
+    return {"anyOf": [expanded, {"type": "null"}], **description}
 
 
 def request_schema(expanded):
@@ -222,7 +253,24 @@ def error_responses(codes, responses, shared):
     return {**found, "default": error_response(common, "default", shared)}
 
 
+def bodies(definition, is_required):
+    """Returns the request body, or None, and the successful responses of an operation."""
+    request = schema(definition.get("request", {}))
+    responses = {
+        str(status): {"description": HTTPStatus(status).phrase, **content(kind)}
+        for status, kind in definition["responses"].items()
+    }
+    response = next(iter(responses.values())).get("content", {}).get("application/json", {})
+    describe([request, response.get("schema", {})], definition.get("describe", {}))
+    media = {"schema": request_schema(request) if is_required else nullable(request_schema(request))}
+    for side, example in definition.get("example", {}).items():
+        {"request": media, "response": response}[side]["example"] = example
+    return {"required": is_required, "content": {"application/json": media}} if request else None, responses
+
+
 def operation(route, definition, is_coordinator, shared):
+    if definition.get("tag") not in DEFINITIONS["tags"]:
+        sys.exit(f"docs/openapi.yaml:1: {route['handler']} needs a `tag` from the section `tags`")
     found = traits(route, is_coordinator)
     query = (route["query"] or "").split()
     headers = definition.get("headers", []) + ["idempotency-key"] * ("ROUTE_IDEMPOTENT" in found)
@@ -231,6 +279,9 @@ def operation(route, definition, is_coordinator, shared):
     result = {
         "operationId": route["handler"].replace("worker_api_", ""),
         "summary": definition["summary"],
+        **({"description": definition["description"]} if "description" in definition else {}),
+        **({"x-internal": True} if definition.get("internal") else {}),
+        "tags": [definition["tag"]],
         "security": [] if route["role"] == "NONE" else [{"key": [route["role"].lower()]}],
         "parameters": [
             item
@@ -242,21 +293,14 @@ def operation(route, definition, is_coordinator, shared):
             for item in parameters(location, names, shared["parameters"], route["handler"].startswith("worker_api_"))
         ],
     }
-    if "request" in definition:
-        body, is_required = request_schema(schema(definition["request"])), "ROUTE_BODY" in found
-        result["requestBody"] = {
-            "required": is_required,
-            "content": {"application/json": {"schema": body if is_required else nullable(body)}},
-        }
+    request, result["responses"] = bodies(definition, "ROUTE_BODY" in found)
+    if request:
+        result["requestBody"] = request
     if "ROUTE_PROGRAM" in found:
         result["requestBody"]["content"]["text/x-vpl"] = {"schema": {"type": "string"}}
     codes = {code for trait in found for code in DEFINITIONS["errors"].get(trait, [])} | set(
         definition.get("errors", [])
     )
-    result["responses"] = {
-        str(status): {"description": HTTPStatus(status).phrase, **content(kind)}
-        for status, kind in definition["responses"].items()
-    }
     for status, error in error_responses(codes, result["responses"], shared["responses"]).items():
         response = result["responses"].setdefault(status, error)
         if response is not error:  # Health probes have their own body format for status 503.
@@ -288,32 +332,6 @@ def referenced_schemas(value, schemas, found):
     return found
 
 
-def make_extensible(node):
-    """Allows later versions to add fields and enum values to a response schema without breaking generated clients.
-
-    tests/harness/contract.py reverses this, except where `x-other-fields` marks fields that cannot be listed."""
-    if "enum" in node:
-        node["x-extensible-enum"] = node.pop("enum")
-    if "properties" in node and node.get("additionalProperties") is True:
-        node["x-other-fields"] = True
-    if node.get("additionalProperties") is False:
-        node["additionalProperties"] = True
-    inner = [node.get("items"), node.get("additionalProperties"), *node.get("anyOf", [])]
-    for child in [*inner, *node.get("properties", {}).values()]:
-        if isinstance(child, dict):
-            make_extensible(child)
-
-
-def make_responses_extensible(paths, shared, schemas):
-    operations = [operation for methods in paths.values() for operation in methods.values()]
-    responses = [*shared["responses"].values(), *(item for each in operations for item in each["responses"].values())]
-    for response in responses:
-        for media in response.get("content", {}).values():
-            make_extensible(media["schema"])
-    for name in referenced_schemas(responses, schemas, set()):
-        make_extensible(schemas[name])
-
-
 def document(daemon):
     is_coordinator = daemon == "coordinator"
     schemas = {name: schema(shorthand) for name, shorthand in DEFINITIONS["schemas"].items()}
@@ -324,11 +342,16 @@ def document(daemon):
         response = result["responses"].get("200", {}).get("content", {}).get("application/json", {}).get("schema")
         if response and route["method"] == "GET" and "state" in traits(route, is_coordinator):
             add_stale_since(response, schemas)
-    make_responses_extensible(paths, shared, schemas)
     needed = referenced_schemas([paths, shared], schemas, set())
+    used_tags = {definition["tag"] for definition in DEFINITIONS[daemon].values()}
     return {
         "openapi": "3.1.0",
         "info": {**DEFINITIONS["info"], "title": f"perun {daemon}", "version": VERSION},
+        "tags": [
+            {"name": name, "x-displayName": tag["title"], "description": tag["description"]}
+            for name, tag in DEFINITIONS["tags"].items()
+            if name in used_tags
+        ],
         "paths": paths,
         "components": {
             "securitySchemes": {"key": {"type": "apiKey", "in": "header", "name": "x-api-key"}},
@@ -336,21 +359,3 @@ def document(daemon):
             "schemas": {name: schemas[name] for name in schemas if name in needed},
         },
     }
-
-
-def format_json(value, levels):
-    """Formats JSON with one line per operation and schema, to keep diffs readable."""
-    if levels == 0 or not isinstance(value, dict):
-        return json.dumps(value, separators=(",", ":"))
-    return (
-        "{\n"
-        + ",\n".join(f"{json.dumps(key)}:{format_json(inner, levels - 1)}" for key, inner in value.items())
-        + "\n}"
-    )
-
-
-def documents():
-    return [
-        (f"docs/reference/api/{daemon}.openapi.json", format_json(document(daemon), 3) + "\n")
-        for daemon in ROUTE_COLUMNS
-    ]

@@ -51,9 +51,12 @@ def generator_faults(document):
         if "$ref" not in parameter["schema"] and len(types_of(parameter["schema"])) != 1:
             yield f"{name}: a parameter needs a single type"
     for path, node in objects_in(document):
+        if "/x-any-of/" in path:  # Generators ignore extensions.
+            continue
         types = types_of(node)
-        if len(types) > 1 and types & {"object", "array"}:
-            yield f"{path}: a list of types cannot mix objects or arrays with other types; write {{}}"
+        alternatives = [item for item in node.get("anyOf", []) if item != {"type": "null"}]
+        if len(types) > 1 or len(alternatives) > 1:
+            yield f"{path}: the only alternative that all clients support is null"
         if types == {"object"} and "additionalProperties" not in node:
             yield f"{path}: an object needs additionalProperties"
         if types in ({"integer"}, {"number"}) and "format" not in node:
@@ -66,7 +69,8 @@ def generator_faults(document):
         if types == {"string"} and any(value is not None and not isinstance(value, str) for value in values):
             yield f"{path}: the values of an enum contradict its type"
         if "operationId" in node:
-            bodies = [response.get("content") for status, response in node["responses"].items() if status[0] == "2"]
+            contents = [response["content"] for status, response in node["responses"].items() if status[0] == "2"]
+            bodies = [media["schema"] for content in contents for media in content.values()]
             if any(body != bodies[0] for body in bodies):
                 yield f"{path}: all 2xx responses need the same schema, because clients decode only one"
 
@@ -74,6 +78,14 @@ def generator_faults(document):
 def test_documents_suit_client_generators(cluster):
     for api in (cluster.api(), cluster.workers[0].api):
         assert list(generator_faults(api.get("/api/v1/openapi.json").json)) == []
+
+
+def test_examples_match_their_schemas():
+    resolver = contract.contract("coordinator").resolver
+    examples = [media for _, media in objects_in(resolver.referrer) if "example" in media]
+    assert examples
+    for media in examples:
+        jsonschema.Draft202012Validator(media["schema"], resolver=resolver).validate(media["example"])
 
 
 @pytest.mark.parametrize("addition", [{"new_field": 1}, {"status": "new_value"}], ids=["field", "enum_value"])

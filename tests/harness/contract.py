@@ -18,6 +18,8 @@ UNKNOWN_OPERATION = {
 
 def strict(node):
     """Rejects the undocumented fields, enum values and error codes that the served document allows."""
+    if "x-any-of" in node:
+        return {"anyOf": node["x-any-of"]}
     if "x-extensible-enum" in node:
         node["enum"] = node["x-extensible-enum"]
     if "x-error-codes" in node:

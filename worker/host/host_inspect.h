@@ -1,5 +1,5 @@
 /* Reads the outputs and state of pipelines, tries out connectors and checks edits. Control loop only. Requests and
- * replies are the JSON objects of the worker API (docs/reference/api/worker-api.md). Requests are borrowed for the
+ * replies are the JSON objects of the worker API (docs/openapi.yaml). Requests are borrowed for the
  * call. */
 #pragma once
 
