@@ -9,8 +9,10 @@
 #include "cli/commands/simulate.h"
 #include "cli/core/input.h"
 #include "cli/local/deployed_program.h"
+#include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/history/stream.h"
+#include "common/model/state_budget.h"
 
 static const struct option option_rows[] = {
 #define X(field, names, kind, fallback, help) OPTION_ROW(struct simulate_options, field, names, kind, fallback, help)
@@ -195,6 +197,10 @@ static const char *check_flags(const struct simulate_options *o, bool is_deploye
     if (problem != NULL) return problem;
     if (strcmp(o->end, "run-out") != 0 && strcmp(o->end, "flush") != 0 && strcmp(o->end, "drop") != 0)
         return "--end must be run-out, flush or drop";
+    int64_t start_ms = 0;
+    if (o->start != NULL && (clock_parse_time(text_of(o->start), 0, &start_ms) != 0 || start_ms < 0))
+        return "--start must be a time in 1970 or later, such as 2026-03-01T10:00:00Z";
+    if (state_budget_parse(o->state_budget) == 0) return "--state-budget " STATE_BUDGET_SYNTAX;
     if (o->since != NULL) return check_history_flags(o);
     if (o->deliver != NULL) return "--deliver requires the history of a pipeline: GROUP/PIPELINE --since 1h";
     if (o->program == NULL || o->events == NULL || o->until != NULL)

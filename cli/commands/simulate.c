@@ -841,10 +841,9 @@ int simulate_run(const struct simulate_options *options, const struct simulate_c
                                            .has_virtual_clock = true,
                                            .seed = rng_seed_from_system()};
     s.pipeline.state_budget_bytes = state_budget_parse(options->state_budget);
-    if (s.pipeline.state_budget_bytes == 0) return command_usage("simulate", "--state-budget " STATE_BUDGET_SYNTAX);
     if (s.checkpoint != NULL) s.start_ms = (int64_t)clock_wall_ms();
-    if (options->start != NULL && (clock_parse_time(text_of(options->start), 0, &s.start_ms) != 0 || s.start_ms < 0))
-        return command_usage("simulate", "--start must be a time in 1970 or later, such as 2026-03-01T10:00:00Z");
+    int rc = options->start == NULL ? 0 : clock_parse_time(text_of(options->start), 0, &s.start_ms);
+    INVARIANT(rc == 0);
     s.now_ms = (uint64_t)s.start_ms;
     if (options->has_reasons) s.pipeline.on_reason = on_reason;
     if (options->deliver != NULL) s.pipeline.on_invalid_output = on_invalid_output;
