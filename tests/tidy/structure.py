@@ -5,6 +5,8 @@ CYCLE_FILES_MAX = 3
 CONTROL = "coordinator/control/"
 CORE = ("worker/host/", "worker/runtime/", "worker/replication/", "worker/buffer/")
 ACYCLIC = (*CORE, "worker/connectors/")
+# Each of these is one state machine in several files, which may therefore call each other freely.
+CYCLIC = ("worker/host/", "worker/runtime/")
 ANY = None
 # The subfolders that each subfolder of a component may include and call. "" is the top level of the component.
 SUBFOLDERS = {
@@ -83,7 +85,8 @@ def check(texts, strip_comments, find):
     for component in SUBFOLDERS:
         check_subfolders(component, graph_of(component + "/"), texts, find)
     for cycle in cycles(graph_of(ACYCLIC)) | cycles(graph_of(CONTROL)):
-        if len(cycle) > CYCLE_FILES_MAX:
+        is_allowed = any(all(path.startswith(folder) for path in cycle) for folder in CYCLIC)
+        if len(cycle) > CYCLE_FILES_MAX and not is_allowed:
             find(cycle[0], 1, f"call cycle across more than {CYCLE_FILES_MAX} files: {', '.join(cycle)}")
     for path in texts:
         if not path.startswith(CORE):

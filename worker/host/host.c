@@ -15,8 +15,6 @@
 
 #define TIMER_MS 1000u
 
-static const struct host_callbacks callbacks;
-
 /* ---- Opening ---- */
 static void slot_free(struct pipeline_slot *slot)
 {
@@ -72,7 +70,7 @@ static int host_start_threads(struct host *host, uint32_t count)
     }
     return 0;
 }
-static struct pipeline_slot *slot_of(struct host *host, const char *pipeline_id)
+struct pipeline_slot *host_ensure_slot(struct host *host, const char *pipeline_id)
 {
     if (host_slot(host, pipeline_id) == NULL) (void)host_stop(host, pipeline_id, 0, false);
     return host_slot(host, pipeline_id);
@@ -83,7 +81,7 @@ static void retry_journals(struct host *host)
     MAP_EACH (entry, &host->copies.copies) {
         const struct stored_copy *copy = entry->value;
         if (copy->obstacle == NULL || copy->savepoint != NULL || clock_monotonic_ms() < copy->retry_at_ms) continue;
-        struct pipeline_slot *slot = slot_of(host, copy->pipeline_id);
+        struct pipeline_slot *slot = host_ensure_slot(host, copy->pipeline_id);
         bool is_idle = slot_is_stopped(slot) || slot->restore.phase == RESTORE_READING;
         if (is_idle && slot->runner == NULL && slot->state_jobs == 0) slot_read_journal(slot);
     }
@@ -118,7 +116,6 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
 {
     struct host *host = mem_zalloc(sizeof *host);
     host->control_loop = control_loop;
-    host->callbacks = &callbacks;
     host->worker_id = mem_strdup(options->worker_id == NULL ? "-" : options->worker_id);
     host->workdir = options->workdir;
     host->secrets_dir = mem_strdup(options->secrets_dir == NULL ? "" : options->secrets_dir);
@@ -340,7 +337,7 @@ static void slot_open_next(struct pipeline_slot *slot)
     slot_configure_runner(slot);
     slot_refresh_state(slot);
 }
-static void slot_try_open(struct pipeline_slot *slot)
+void slot_try_open(struct pipeline_slot *slot)
 {
     if (slot->next == NULL || slot->runner != NULL) return;
     if (slot->phase != SLOT_PAUSED)
@@ -382,7 +379,7 @@ static void on_advance_task(struct thread_task *task)
     slot_try_open(slot);
     if (slot->needs_report) slot_refresh_state(slot);
 }
-static void slot_advance_later(struct pipeline_slot *slot)
+void slot_advance_later(struct pipeline_slot *slot)
 {
     slot_post(slot, on_advance_task);
 }
@@ -422,7 +419,7 @@ static void slot_close_runner(struct pipeline_slot *slot, bool delete_session)
                               : has_successor         ? close_and_hand_over
                                                       : close_and_keep_session);
 }
-static void slot_replace_now(struct pipeline_slot *slot)
+void slot_replace_now(struct pipeline_slot *slot)
 {
     slot_stop_preflight(slot);
     if (!slot_can_edit(slot)) {
@@ -803,6 +800,13 @@ static void on_mailbox_closed(void *arg)
 {
     uv_close((uv_handle_t *)&((struct host *)arg)->timer, on_timer_closed);
 }
+void host_finish_if_closed(struct host *host)
+{
+    if (!host->is_closing || host->jobs > 0 || host->runners > 0 || host->mailbox == NULL) return;
+    struct mailbox *mailbox = host->mailbox;
+    host->mailbox = NULL;
+    mailbox_close(mailbox, on_mailbox_closed, host);
+}
 void host_close(struct host *host, void (*done)(void *arg), void *arg)
 {
     host->is_closing = true;
@@ -816,12 +820,3 @@ void host_close(struct host *host, void (*done)(void *arg), void *arg)
     host_builder_cancel(host);
     host_finish_if_closed(host);
 }
-
-static const struct host_callbacks callbacks = {
-    .advance = slot_try_open,
-    .advance_later = slot_advance_later,
-    .resume = slot_resume,
-    .replace = slot_replace_now,
-    .slot_of = slot_of,
-    .on_idle = on_mailbox_closed,
-};

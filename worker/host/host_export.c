@@ -135,7 +135,7 @@ static int start_stored(struct host *host, const char *pipeline_id, struct host_
 {
     struct stored_copy *copy = copy_store_find(&host->copies, pipeline_id);
     if (copy == NULL || request.is_engine_only) return ERR_NOT_FOUND;
-    struct pipeline_slot *slot = host->callbacks->slot_of(host, pipeline_id);
+    struct pipeline_slot *slot = host_ensure_slot(host, pipeline_id);
     if (slot->state_jobs > 0) return 0;
     if (slot->standby_session != NULL) return ERR_BUSY;
     if (copy_store_describe(&host->copies, copy).epoch == 0) return ERR_NOT_FOUND;

@@ -11,6 +11,7 @@
 struct standby_link;
 struct build_job;
 struct dependencies;
+struct pipeline_slot;
 struct preflight;
 struct state_job;
 struct trace;
@@ -32,20 +33,7 @@ enum slot_phase {
     SLOT_ACTIVE,
 };
 
-struct pipeline_slot;
-
-/* Asynchronous work, such as a state transfer or a preflight check, returns control to host.c through these. */
-struct host_callbacks {
-    void (*advance)(struct pipeline_slot *slot); /* Opens `next` if nothing blocks it. */
-    void (*advance_later)(struct pipeline_slot *slot); /* Opens `next` or reports, after the current host call. */
-    void (*resume)(struct pipeline_slot *slot); /* Lets a paused assignment connect. */
-    void (*replace)(struct pipeline_slot *slot); /* Edits or closes `runner`, after which `next` opens. */
-    struct pipeline_slot *(*slot_of)(struct host *host, const char *pipeline_id); /* Adds a stopped one if needed. */
-    void (*on_idle)(void *host); /* A closing host has no work left. */
-};
-
 struct host {
-    const struct host_callbacks *callbacks;
     uv_loop_t *control_loop;
     struct mailbox *mailbox; /* Receives messages from the data threads. */
     struct data_thread **threads;
@@ -254,9 +242,13 @@ struct pipeline_slot *slot_carrier(const struct pipeline_slot *slot); /* NULL un
 bool slot_is_carried(const struct pipeline_slot *member); /* True if the member may open in its carrier's feed. */
 bool slot_is_building_members(const struct pipeline_slot *carrier);
 void slot_advance_members(const struct pipeline_slot *carrier); /* Lets the members open that have been waiting. */
-void host_finish_if_closed(struct host *host);
 
 /* host.c */
+struct pipeline_slot *host_ensure_slot(struct host *host, const char *pipeline_id); /* Adds a stopped one if needed. */
+void host_finish_if_closed(struct host *host); /* Continues host_close if no job and no runner is left. */
+void slot_try_open(struct pipeline_slot *slot); /* Opens `next` if nothing blocks it. */
+void slot_advance_later(struct pipeline_slot *slot); /* Opens `next` or reports, after the current host call. */
+void slot_replace_now(struct pipeline_slot *slot); /* Edits or closes `runner`, after which `next` opens. */
 void slot_on_runner_closed(struct pipeline_slot *slot);
 void slot_on_replaced(struct pipeline_slot *slot);
 struct build_result {
@@ -288,7 +280,7 @@ void slot_set_dependencies(struct pipeline_slot *slot, struct dependencies *all)
 void slot_recheck_dependencies(struct pipeline_slot *slot); /* Starts a check if one is due, and reports any change. */
 
 /* host_preflight.c */
-/* Calls callbacks->replace once a carrier's wider filters are probed, and the coordinators permit the start. */
+/* Calls slot_replace_now once a carrier's wider filters are probed, and the coordinators permit the start. */
 void slot_replace(struct pipeline_slot *slot);
 /* Reports RUN_PREPARED for a paused assignment, after the reachability check if one is required. */
 void slot_prepare(struct pipeline_slot *slot);
@@ -312,7 +304,6 @@ struct state_job { /* Work on a copy of the state, which would block the control
     struct bytes_buffer bytes; /* The result of a download. */
     uint64_t started_ms; /* Monotonic time at which a replay was requested. */
     bool is_claim;
-    void (*on_saved)(struct pipeline_slot *slot);
     struct text_builder why;
     int rc;
 };
@@ -321,8 +312,8 @@ void state_job_start(struct state_job *job);
 void state_job_end(struct state_job *job); /* Completes a job that was not started on the thread pool. */
 struct stored_copy *slot_copy(const struct pipeline_slot *slot); /* NULL if there is none. */
 struct stored_copy *slot_touch_copy(const struct pipeline_slot *slot);
-/* Saves the state of the closed runner if needed, then calls on_saved, possibly asynchronously. */
-void slot_save_state(struct pipeline_slot *slot, void (*on_saved)(struct pipeline_slot *slot));
+/* Saves the state of the closed runner if needed, then calls slot_on_runner_closed, possibly asynchronously. */
+void slot_save_state(struct pipeline_slot *slot);
 /* Discards a feed that has replicated, but whose runner never opened. Keeps its state if it was a standby. */
 void slot_save_standby(struct pipeline_slot *slot, struct feed *feed);
 void slot_read_journal(struct pipeline_slot *slot); /* Turns a journal into a savepoint. */
@@ -330,7 +321,7 @@ void slot_delete_if_undeployed(const struct pipeline_slot *slot);
 
 /* host_restore.c */
 void slot_reset_restore(struct pipeline_slot *slot); /* Call when the assignment ends. */
-/* Continues to get the state. Returns true if `next` must wait for a later callbacks->advance. */
+/* Continues to get the state. Returns true if `next` must wait for a later slot_try_open. */
 bool slot_awaits_state(struct pipeline_slot *slot);
 void slot_finish_restore(struct pipeline_slot *slot); /* Call just before `next` opens. */
 void slot_record_loss(struct pipeline_slot *slot, const struct runner *runner, const char *why);
@@ -342,7 +333,7 @@ void slot_drop_next(struct pipeline_slot *slot); /* Frees the successor and stop
 void slot_drop_standby(struct pipeline_slot *slot); /* Stops this worker's standby, if any, and stores its state. */
 /* Drops this worker's standby, unless a new assignment with this origin continues it. */
 void slot_check_standby(struct pipeline_slot *slot, const struct run_origin *origin);
-/* Stops acknowledging replicated records. callbacks->advance follows. */
+/* Stops acknowledging replicated records. slot_try_open follows. */
 void slot_stop_standby(struct pipeline_slot *slot);
 /* Returns true if `next` must wait for this worker's standby, or has declined because of it. */
 bool slot_awaits_standby(struct pipeline_slot *slot);

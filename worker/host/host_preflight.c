@@ -99,7 +99,7 @@ static void finish_preflight(struct pipeline_slot *slot)
     if (slot->phase == SLOT_PAUSED)
         slot_set_state(slot, RUN_PREPARED, slot->missing, NULL, false);
     else
-        slot->host->callbacks->replace(slot);
+        slot_replace_now(slot);
 }
 static bool is_source_connected(const struct runner *carrier)
 {
@@ -155,7 +155,7 @@ void slot_on_permission(struct pipeline_slot *slot)
     if (slot->preflight != NULL && slot->preflight->is_finished)
         finish_preflight(slot);
     else if (slot->runner == NULL)
-        slot->host->callbacks->resume(slot);
+        slot_resume(slot);
 }
 void slot_prepare(struct pipeline_slot *slot)
 {
@@ -170,7 +170,7 @@ void slot_prepare(struct pipeline_slot *slot)
 void slot_replace(struct pipeline_slot *slot)
 {
     if (slot->next == NULL || slot->is_runner_closing || slot->phase == SLOT_PAUSED)
-        slot->host->callbacks->replace(slot);
+        slot_replace_now(slot);
     else
         begin(slot, slot->next->channels_count);
 }

@@ -191,7 +191,7 @@ static void on_converted(struct pipeline_slot *slot, struct runner_report *repor
 static void on_closed(struct pipeline_slot *slot, struct runner *runner)
 {
     if (!runner->status.is_replaced) {
-        slot_save_state(slot, slot_on_runner_closed);
+        slot_save_state(slot);
         return;
     }
     runner_free(runner);

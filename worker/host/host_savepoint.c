@@ -52,7 +52,7 @@ void state_job_end(struct state_job *job)
     text_builder_free(&job->why);
     free(job);
     slot_delete_if_undeployed(slot);
-    slot->host->callbacks->advance(slot);
+    slot_try_open(slot);
     slot->tasks--;
     host->jobs--;
     host_finish_if_closed(host);
@@ -87,10 +87,10 @@ static void on_runner_saved(struct state_job *job)
     if (job->runner->epoch == slot->epoch && !job->runner->is_member)
         slot->has_state |= pipeline_has_state(job->runner->pipeline);
     stored_copy_set(slot_touch_copy(slot), job->savepoint);
-    job->on_saved(slot);
+    slot_on_runner_closed(slot);
 }
 
-void slot_save_state(struct pipeline_slot *slot, void (*on_saved)(struct pipeline_slot *slot))
+void slot_save_state(struct pipeline_slot *slot)
 {
     struct runner *runner = slot->runner;
     bool is_closing = slot->host->is_closing;
@@ -100,12 +100,11 @@ void slot_save_state(struct pipeline_slot *slot, void (*on_saved)(struct pipelin
         log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(runner->label), runner->epoch,
                   log_quote("the worker is shutting down"));
     if (!runner->handoff.is_handed_over || is_closing || (runner->is_member && runner->handoff.state.length == 0)) {
-        on_saved(slot);
+        slot_on_runner_closed(slot);
         return;
     }
     struct state_job *job = state_job_new(slot, save_runner, on_runner_saved);
     job->runner = runner;
-    job->on_saved = on_saved;
     state_job_start(job);
 }
 

@@ -92,7 +92,7 @@ static void on_standby_stopped(struct pipeline_slot *slot, uint64_t standby)
     slot->standby = 0;
     slot->standby_lost = standby;
     slot->needs_report = true;
-    slot->host->callbacks->advance_later(slot);
+    slot_advance_later(slot);
 }
 void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *standby)
 {
@@ -128,7 +128,7 @@ void host_set_target(struct host *host, const char *pipeline_id, uint64_t epoch,
     slot->needs_report |= slot->target.is_in_sync || slot->target.is_lost; /* It has hidden the standby's status. */
     slot_assign_target(slot, target);
     slot_configure_replication(slot);
-    host->callbacks->advance_later(slot);
+    slot_advance_later(slot);
 }
 static void close_links(struct runner *runner)
 {
@@ -188,7 +188,7 @@ static void on_stopped(struct thread_task *task)
     if (is_dropped(session))
         save_dropped(session);
     else
-        session->slot->host->callbacks->advance(session->slot);
+        slot_try_open(session->slot);
 }
 static void on_link_closed(void *arg) /* Runs on the data thread. */
 {

@@ -100,14 +100,6 @@ void slot_advance_members(const struct pipeline_slot *carrier)
     MAP_EACH (at, &carrier->host->slots) {
         struct pipeline_slot *slot = at->value;
         if (slot->next != NULL && slot->runner == NULL && is_same_text(slot->carrier_id, carrier->pipeline_id))
-            carrier->host->callbacks->advance_later(slot);
+            slot_advance_later(slot);
     }
-}
-
-void host_finish_if_closed(struct host *host)
-{
-    if (!host->is_closing || host->jobs > 0 || host->runners > 0 || host->mailbox == NULL) return;
-    struct mailbox *mailbox = host->mailbox;
-    host->mailbox = NULL;
-    mailbox_close(mailbox, host->callbacks->on_idle, host);
 }

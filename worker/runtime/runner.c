@@ -272,7 +272,7 @@ static void end_for_edit(struct runner *runner)
     runner_log_undelivered(runner);
     runner_batch_end(runner);
     close_timers(runner);
-    runner->data->on_ready_for_edit(runner);
+    runner_complete_edit(runner);
 }
 
 /* The feed keeps the runner with its queues, until another one continues it or the member is removed. */
@@ -496,7 +496,7 @@ static void on_capacity(void *self)
     runner_flush(channel->runner);
 }
 
-static const struct connection_events channel_events = {
+const struct connection_events runner_connection_events = {
     .on_connected = channel_on_connected,
     .on_ended = channel_on_ended,
     .on_subscribed = on_subscribed,
@@ -520,7 +520,7 @@ static const struct connection_events channel_events = {
     .on_closed = on_closed,
 };
 
-static void on_caught_up(struct runner *runner)
+void runner_on_caught_up(struct runner *runner)
 {
     for (uint32_t i = 0; i < runner->channels_count; i++) channel_report_if_finished(runner->channels[i]);
     runner_check_drained(runner);
@@ -569,9 +569,6 @@ static void start(struct runner *runner)
     data->is_paused = runner->handoff.is_paused;
     data->due_ms = UINT64_MAX;
     data->slice.first_step = runner_steps(runner);
-    data->channel_events = &channel_events;
-    data->on_caught_up = on_caught_up;
-    data->on_fetched = fed_channels_update;
     load_tables(runner);
     start_logging(runner);
     health_inherit_discards(runner);

@@ -656,12 +656,6 @@ bool runner_is_editable(const struct runner *runner)
 {
     return runner->has_feed;
 }
-/* The last reference can belong to the control loop, which must not touch the feed's buffer. */
-static void free_member(struct runner *runner)
-{
-    output_queues_clear(runner);
-    runner_free(runner);
-}
 struct runner *runner_create_empty(const struct runner_spec *spec)
 {
     struct runner *runner = mem_zalloc(sizeof *runner);
@@ -669,8 +663,7 @@ struct runner *runner_create_empty(const struct runner_spec *spec)
     runner->references = 1;
     injection_keys_init(&runner->data->injection_keys);
     make_identity(runner, spec);
-    runner->feed = feed_create(spec, &runner_replication_events);
-    runner->feed->free_runner = free_member;
+    runner->feed = feed_create(spec);
     runner->replication = &runner->feed->replication;
     member_set_runner(&runner->feed->own, runner);
     return runner;

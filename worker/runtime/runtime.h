@@ -163,10 +163,6 @@ struct feed { /* See feed.h. */
     struct deferred_queue deferred;
     struct bytes_buffer reports; /* Pointers to the runner reports that wait for a sync of the journal. */
     struct timekeeping time;
-    /* These build and free runners. They are pointers, because direct calls would form a cycle between the files. */
-    int (*apply_program)(struct member *member, const struct input_record *record, struct text_builder *why);
-    int (*read_state)(struct runner *runner, struct bytes in, struct text_builder *reset_streams);
-    void (*free_runner)(struct runner *runner);
     struct standby_failure_events failure_events; /* Set while the feed follows a log. */
 };
 
@@ -396,18 +392,14 @@ struct runner_data {
     } last_outputs;
     bool must_freeze; /* See runner_drain_and_freeze. */
     enum { REMOVAL_NONE, REMOVAL_REQUESTED, REMOVAL_QUEUED, REMOVAL_DELIVERED } removal; /* See runner_remove_alarms. */
-    const struct connection_events *channel_events;
     uint32_t holds; /* The handles and jobs that delay REPORT_CLOSED. */
     bool is_close_pending; /* runner_close waits for a conversion, or for the sinks that an edit replaces. */
-    struct runner *successor; /* Set by runner_edit. */
-    void (*on_ready_for_edit)(struct runner *runner); /* Replaces the end of the close in that case. */
+    struct runner *successor; /* Set by runner_edit. The close then ends with runner_complete_edit. */
     uv_timer_t timer; /* Fires for connection retries, or for the timeout of a close. */
     uv_timer_t due; /* Fires when the pipeline has time-driven work. */
     uint64_t due_ms; /* Deadline of `due`, or UINT64_MAX if the timer is stopped. */
     uv_timer_t counts_timer; /* A carrier's timer for feed_publish_counts. */
     struct output_queues queues;
-    void (*on_caught_up)(struct runner *runner); /* Called when the input queue becomes empty. */
-    void (*on_fetched)(struct runner *runner); /* Called after the first batch of retained messages. */
     struct output_id last_output_id;
     uint32_t channels_open;
     bool has_dead_letters; /* At least one channel has queued dead letters. */
@@ -554,7 +546,7 @@ void channel_enter(struct channel *channel, enum channel_phase phase);
 
 /* ---- feed.c ---- */
 
-struct feed *feed_create(const struct runner_spec *from, const struct replication_events *events);
+struct feed *feed_create(const struct runner_spec *from);
 void member_set_runner(struct member *member, struct runner *runner);
 struct member *feed_find_member(const struct feed *feed, struct text id); /* Or NULL. */
 struct member *feed_member(const struct feed *feed, uint32_t number); /* Or NULL. */
@@ -900,18 +892,24 @@ void channel_on_message(void *self, const struct connection_message *message);
 void channel_on_lookahead(void *self, struct bytes payload);
 void channel_on_progress(void *self, struct bytes saved);
 void channel_on_acks_confirmed(void *self, uint64_t unconfirmed_count);
+extern const struct connection_events runner_connection_events; /* `self` is the channel. */
 void runner_check_settled(struct runner *runner); /* Continues a drain or a close if nothing is outstanding. */
 
 void runner_continue(struct runner *runner); /* Like runner_open, but after an edit. */
 /* Like runner_open, for a member whose state is ready. `is_new` means that this state has not run in the feed. */
 void runner_start_member(struct runner *runner, bool is_new);
+void runner_on_caught_up(struct runner *runner); /* Call when the runner is no longer behind. */
 void runner_on_converted(struct runner *runner);
 void runner_release(struct runner *runner); /* Ends one of runner_data.holds. */
 
-/* ---- feed_state.c ---- */
+/* ---- edit.c ---- */
 
-/* Implements feed_read_state. Requires feed.apply_program. */
-MUST_CHECK int feed_read_snapshot(struct runner *runner, struct bytes in, struct text_builder *reset_streams);
+/* Applies INPUT_PROGRAM: builds a runner from the record, and replaces the member's runner with it. On error, *why may
+ * contain a message. */
+MUST_CHECK int member_apply_program(struct member *member, const struct input_record *record, struct text_builder *why);
+/* Passes the state and the connections of `before` to its successor. Call when the only open connections are those
+ * that the successor continues. */
+void runner_complete_edit(struct runner *before);
 
 /* ---- saved_alarms.c ---- */
 
@@ -924,7 +922,7 @@ void saved_alarms_finish(struct runner *next, struct runner *before);
 
 /* ---- replay.c ---- */
 
-extern const struct replication_events runner_replication_events;
+extern const struct replication_events feed_replication_events; /* `self` is the feed. */
 /* Logs the runner's state. If `state` is not empty, it is the snapshot that the runner has just loaded. */
 void runner_replicate_state(struct runner *runner, struct bytes state);
 

@@ -183,7 +183,7 @@ static void replace_runner(struct runner *next, enum program_effect effect)
 /* ---- Standbys and replays ---- */
 
 /* A crash on a standby or in a replay counts against the whole feed. */
-static int apply_program(struct member *member, const struct input_record *record, struct text_builder *why)
+int member_apply_program(struct member *member, const struct input_record *record, struct text_builder *why)
 {
     struct feed *feed = member->feed;
     struct runner *next;
@@ -211,24 +211,10 @@ static int apply_program(struct member *member, const struct input_record *recor
     return 0;
 }
 
-int feed_read_state(struct runner *runner, struct bytes in, struct text_builder *reset_streams)
-{
-    OWNED(bytes_buffer) edited = {0};
-    bool is_reset = runner->handoff.skips_engine_state;
-    runner->feed->apply_program = apply_program;
-    struct runner *before = saved_alarms_remove(runner, in, is_reset ? SAVED_STATE_RESET : SAVED_STATE_KEPT);
-    if (before != NULL) snapshot_replace_engine(in, before, &edited);
-    int rc = feed_read_snapshot(runner, before != NULL ? bytes_buffer_view(&edited) : in, reset_streams);
-    saved_alarms_finish(rc == 0 ? runner : NULL, before);
-    return rc;
-}
-
 struct feed *feed_follow(struct runner *assigned, struct data_thread *thread, struct standby_failure_events events)
 {
     struct feed *feed = feed_retain(assigned->feed);
     feed->runner = feed->own.runner = NULL;
-    feed->apply_program = apply_program;
-    feed->read_state = feed_read_state;
     feed->failure_events = events;
     feed->replication.is_enabled = true;
     feed->replication.thread = thread;
@@ -462,8 +448,7 @@ static void pass_on(struct channel *channel, struct output_queue *queue)
     channel_free(heir);
 }
 
-/* Runs when the only open connections are those that the next runner continues. */
-static void on_ready_for_edit(struct runner *before)
+void runner_complete_edit(struct runner *before)
 {
     struct runner *next = before->data->successor;
     enum program_effect effect = effect_of(next);
@@ -490,7 +475,6 @@ void runner_edit(struct runner *next)
         channel->data->heir = heir != NULL && can_continue(channel, heir) ? heir : NULL;
     }
     before->data->successor = next;
-    before->data->on_ready_for_edit = on_ready_for_edit;
     before->handoff.is_handed_over = true;
     runner_close(before, CONNECTION_KEEP_SESSION);
 }

@@ -4,7 +4,7 @@
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
 
-struct feed *feed_create(const struct runner_spec *from, const struct replication_events *events)
+struct feed *feed_create(const struct runner_spec *from)
 {
     const struct run_assignment *spec = from->spec;
     struct text disk = text_of(spec->state_disk);
@@ -16,7 +16,7 @@ struct feed *feed_create(const struct runner_spec *from, const struct replicatio
     feed->members[feed->members_count++] = &feed->own;
     feed->environment = *from;
     feed->environment.spec = NULL;
-    feed->replication = (struct replication){.events = events,
+    feed->replication = (struct replication){.events = &feed_replication_events,
                                              .self = feed,
                                              .pipeline_id = mem_strdup(spec->pipeline_id),
                                              .epoch = spec->epoch,
@@ -139,7 +139,9 @@ void feed_remove_member(struct member *member)
     feed->members[member->number] = NULL;
     feed->replication.buffer.members--;
     shared_input_forget_pipelines(&feed->shared_input);
-    if (member->runner != NULL) feed->free_runner(member->runner);
+    /* The last reference can belong to the control loop, which must not touch the feed's buffer. */
+    if (member->runner != NULL) output_queues_clear(member->runner);
+    runner_free(member->runner);
     bytes_buffer_free(&member->program);
     bytes_buffer_free(&member->retained);
     free(member->fetched);

@@ -19,7 +19,7 @@ static int apply_state(struct runner *runner, const struct input_record *record,
         text_append_cstr(why, "the state belongs to a different program");
         return ERR_CONFLICT;
     }
-    int rc = runner->feed->read_state(runner, record->payload, &reset_streams);
+    int rc = feed_read_state(runner, record->payload, &reset_streams);
     note_imported(runner->member);
     if (rc != 0) text_append_cstr(why, "the state cannot be read");
     return rc;
@@ -153,7 +153,7 @@ static int apply_record(void *self, const struct input_record *record, struct te
     /* The primary does not run an engine before INPUT_CONVERTED, so the records until then need no state. */
     if (member != NULL && UNLIKELY(member->is_converting) && needs_engine(record)) return ERR_BUSY;
     if (record->kind == INPUT_MEMBER && feed->runner != NULL) return feed_apply_change(feed, record) ? 0 : ERR_PROTOCOL;
-    if (member != NULL && record->kind == INPUT_PROGRAM) return feed->apply_program(member, record, why);
+    if (member != NULL && record->kind == INPUT_PROGRAM) return member_apply_program(member, record, why);
     return member == NULL || member->runner == NULL ? ERR_PROTOCOL : apply_to_runner(member->runner, record, why);
 }
 
@@ -285,7 +285,7 @@ static void on_status(void *self, enum replication_status status)
         if (runner_is_open(member->runner)) runner_check_settled(member->runner);
 }
 
-const struct replication_events runner_replication_events = {
+const struct replication_events feed_replication_events = {
     .write_snapshot = write_snapshot,
     .state_bytes = state_bytes,
     .is_converting = is_converting,

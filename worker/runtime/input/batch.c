@@ -191,7 +191,7 @@ static void catch_up(struct runner *runner)
     cursor_advance(runner);
     runner_batch_end(runner);
     runner_resume_inputs(runner);
-    if (!runner_is_behind(runner)) data->on_caught_up(runner);
+    if (!runner_is_behind(runner)) runner_on_caught_up(runner);
 }
 
 static bool is_overloaded(const struct runner *runner)

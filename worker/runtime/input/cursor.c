@@ -10,6 +10,63 @@
 #define SLICE_SHARES_MAX 8u /* Members that are behind divide a slice, but a smaller part would be mostly overhead. */
 #define CAUGHT_UP_MS 100u /* From this lag on, the engine runs on the current time again. */
 
+/* ---- Moving a cursor ---- */
+
+void cursor_start(struct member *member, uint64_t time_ms)
+{
+    const struct input_queue *input_queue = &member->feed->input_queue;
+    if (member->cursor.is_behind) return;
+    member->cursor = (struct cursor){true, input_queue->records.count, input_queue->last, time_ms};
+    member->waiting.is_valid = false;
+}
+
+void cursor_take(struct member *member, uint64_t time_ms)
+{
+    member->cursor.index++;
+    member->cursor.sequence++;
+    member->cursor.time_ms = time_ms;
+    member->processed++;
+}
+
+void cursor_finish(struct member *member, bool has_caught_up)
+{
+    struct feed *feed = member->feed;
+    uint64_t unneeded = feed->input_queue.records.count;
+    bool is_any_behind = false;
+    if (has_caught_up) member->cursor = (struct cursor){0};
+    EACH_MEMBER (other, feed) {
+        if (other->cursor.is_behind && other->cursor.index < unneeded) unneeded = other->cursor.index;
+        is_any_behind |= other->cursor.is_behind != 0;
+    }
+    if (unneeded > 0) input_queue_remove(feed, (struct queue_range){0, unneeded});
+    /* A snapshot omits an unused input queue, so every copy must then start from 0. */
+    if (!is_any_behind) feed->input_queue.last = 0;
+}
+
+static void append(struct member *member, struct input_record *record)
+{
+    record->member = member->number;
+    replication_append(&member->feed->replication, record);
+    member->last_record = member->feed->replication.records;
+}
+
+void feed_end_run(struct feed *feed, bool has_caught_up)
+{
+    struct cursor_run run = feed->run;
+    if (run.member == NULL) return;
+    feed->run = (struct cursor_run){0};
+    append(run.member, &(struct input_record){.kind = INPUT_NEXT, .subscription = has_caught_up, .number = run.count});
+    cursor_finish(run.member, has_caught_up);
+}
+
+void member_log(struct member *member, struct input_record record)
+{
+    feed_end_run(member->feed, false);
+    append(member, &record);
+}
+
+/* ---- Running the engine ---- */
+
 /* To the engine, a gap is downtime. The devices were not silent, but the lookup tables may have missed
  * updates. */
 static void cross_gap(struct runner *runner, const struct input_record *next, uint64_t sequence)

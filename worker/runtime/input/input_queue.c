@@ -24,24 +24,6 @@ static bool has_channel(const struct input_record *record)
     return record->kind == INPUT_MESSAGE || record->kind == INPUT_LISTENING;
 }
 
-/* ---- Cursors ---- */
-
-void cursor_start(struct member *member, uint64_t time_ms)
-{
-    const struct input_queue *input_queue = &member->feed->input_queue;
-    if (member->cursor.is_behind) return;
-    member->cursor = (struct cursor){true, input_queue->records.count, input_queue->last, time_ms};
-    member->waiting.is_valid = false;
-}
-
-void cursor_take(struct member *member, uint64_t time_ms)
-{
-    member->cursor.index++;
-    member->cursor.sequence++;
-    member->cursor.time_ms = time_ms;
-    member->processed++;
-}
-
 void input_queue_remove(struct feed *feed, struct queue_range range)
 {
     queue_remove(&feed->input_queue.records, range.index, range.count);
@@ -51,45 +33,6 @@ void input_queue_remove(struct feed *feed, struct queue_range range)
         member->cursor.index -= passed;
         if (member->cursor.is_behind) member->processed += range.count - passed;
     }
-}
-
-void cursor_finish(struct member *member, bool has_caught_up)
-{
-    struct feed *feed = member->feed;
-    uint64_t unneeded = feed->input_queue.records.count;
-    bool is_any_behind = false;
-    if (has_caught_up) member->cursor = (struct cursor){0};
-    EACH_MEMBER (other, feed) {
-        if (other->cursor.is_behind && other->cursor.index < unneeded) unneeded = other->cursor.index;
-        is_any_behind |= other->cursor.is_behind != 0;
-    }
-    if (unneeded > 0) input_queue_remove(feed, (struct queue_range){0, unneeded});
-    /* A snapshot omits an unused input queue, so every copy must then start from 0. */
-    if (!is_any_behind) feed->input_queue.last = 0;
-}
-
-/* ---- Logging ---- */
-
-static void append(struct member *member, struct input_record *record)
-{
-    record->member = member->number;
-    replication_append(&member->feed->replication, record);
-    member->last_record = member->feed->replication.records;
-}
-
-void feed_end_run(struct feed *feed, bool has_caught_up)
-{
-    struct cursor_run run = feed->run;
-    if (run.member == NULL) return;
-    feed->run = (struct cursor_run){0};
-    append(run.member, &(struct input_record){.kind = INPUT_NEXT, .subscription = has_caught_up, .number = run.count});
-    cursor_finish(run.member, has_caught_up);
-}
-
-void member_log(struct member *member, struct input_record record)
-{
-    feed_end_run(member->feed, false);
-    append(member, &record);
 }
 
 /* ---- Appending and reading ---- */
@@ -212,4 +155,27 @@ bool input_queue_load(struct feed *feed, struct bytes in)
     return bytes_take(&in, &feed->input_queue.last, sizeof feed->input_queue.last) &&
            bytes_take(&in, cursor, sizeof *cursor) && cursor->time_ms <= CLOCK_MS_MAX &&
            queue_load(&feed->input_queue.records, in) && cursor->index <= feed->input_queue.records.count;
+}
+
+void input_queue_discard(struct feed *feed, struct queue_range range, const char *cause, const char *fix)
+{
+    OWNED(bytes_buffer) counts = {0};
+    input_queue_count_losses(feed, range, &counts);
+    runner_log_discard(feed->runner, &(struct input_record){.kind = INPUT_DISCARD,
+                                                            .channel = INPUT_QUEUE_INDEX,
+                                                            .position.offset = range.index,
+                                                            .number = range.count,
+                                                            .payload = bytes_buffer_view(&counts)});
+    EACH_READER (member, feed) {
+        uint64_t messages;
+        memcpy(&messages, counts.data + member->number * sizeof messages, sizeof messages);
+        if (messages == 0 || !runner_is_open(member->runner)) continue;
+        member->last_discard = feed->replication.records;
+        member->is_touched = true;
+        member->runner->data->inputs_discarded += messages;
+        condition_observe(member->runner, CONDITION_INPUTS_LOST, fix, "%s", cause);
+    }
+    /* The engine stops listening at the gap. The next clock reading queues the current states again. */
+    for (uint32_t i = 0; i < feed->runner->channels_count; i++)
+        feed->runner->channels[i]->data->listening.applied = PIPELINE_NOT_LISTENING;
 }

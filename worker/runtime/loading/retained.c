@@ -144,7 +144,7 @@ static void log_slice(struct runner *runner)
     retained->logged_bytes = 0;
     if (!retained->is_first_batch) return;
     retained->is_first_batch = false;
-    runner->data->on_fetched(runner);
+    fed_channels_update(runner);
 }
 
 /* Returns true if the step has changed the state. */

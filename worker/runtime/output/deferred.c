@@ -109,13 +109,6 @@ static bool next_action(const struct deferred_queue *queue, size_t *at, struct d
     return true;
 }
 
-void channel_commit(const struct channel *channel, uint64_t number)
-{
-    channel->data->committed = number;
-    if (channel->data->connection != NULL && channel->class->sink->commit != NULL)
-        channel->class->sink->commit(channel->data->connection, number);
-}
-
 static void unmute(const struct channel *channel, uint64_t connections)
 {
     struct connection *connection = channel->data->connection;

@@ -218,29 +218,6 @@ void runner_log_discard(struct runner *runner, const struct input_record *record
     runner->member->last_discard = runner->replication->records;
 }
 
-void input_queue_discard(struct feed *feed, struct queue_range range, const char *cause, const char *fix)
-{
-    OWNED(bytes_buffer) counts = {0};
-    input_queue_count_losses(feed, range, &counts);
-    runner_log_discard(feed->runner, &(struct input_record){.kind = INPUT_DISCARD,
-                                                            .channel = INPUT_QUEUE_INDEX,
-                                                            .position.offset = range.index,
-                                                            .number = range.count,
-                                                            .payload = bytes_buffer_view(&counts)});
-    EACH_READER (member, feed) {
-        uint64_t messages;
-        memcpy(&messages, counts.data + member->number * sizeof messages, sizeof messages);
-        if (messages == 0 || !runner_is_open(member->runner)) continue;
-        member->last_discard = feed->replication.records;
-        member->is_touched = true;
-        member->runner->data->inputs_discarded += messages;
-        condition_observe(member->runner, CONDITION_INPUTS_LOST, fix, "%s", cause);
-    }
-    /* The engine stops listening at the gap. The next clock reading queues the current states again. */
-    for (uint32_t i = 0; i < feed->runner->channels_count; i++)
-        feed->runner->channels[i]->data->listening.applied = PIPELINE_NOT_LISTENING;
-}
-
 /* ---- Snapshots. A queue belongs to the name of its connector, so it follows that connector through updates. ---- */
 
 void output_queue_write(const struct output_queue *queue, struct bytes_buffer *out)

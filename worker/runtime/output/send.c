@@ -179,6 +179,13 @@ bool runner_queues_regained_capacity(struct runner *runner)
 
 /* ---- Deliveries ---- */
 
+void channel_commit(const struct channel *channel, uint64_t number)
+{
+    channel->data->committed = number;
+    if (channel->data->connection != NULL && channel->class->sink->commit != NULL)
+        channel->class->sink->commit(channel->data->connection, number);
+}
+
 static struct input_record settled_record(const struct channel *channel)
 {
     const uint64_t *hint = &channel->data->connection->recovery_hint;

@@ -112,7 +112,7 @@ static int read_member(struct feed *feed, const struct stored_member *stored)
     struct member *member =
         feed_add_member(feed, head->number, text_slice((const char *)stored->id.data, stored->id.length));
     struct input_record program = {.kind = INPUT_PROGRAM, .payload = stored->program};
-    int rc = stored->program.length == 0 ? 0 : feed->apply_program(member, &program, &ignored);
+    int rc = stored->program.length == 0 ? 0 : member_apply_program(member, &program, &ignored);
     member->cursor = head->cursor;
     member->discards = head->discards;
     member->epoch = head->epoch;
@@ -134,7 +134,7 @@ static int read_members(struct feed *feed, struct bytes in)
     return rc;
 }
 
-int feed_read_snapshot(struct runner *runner, struct bytes in, struct text_builder *reset_streams)
+static int read_snapshot(struct runner *runner, struct bytes in, struct text_builder *reset_streams)
 {
     struct bytes members;
     bool has_members = !runner->is_member && snapshot_take_members(&in, &members);
@@ -146,5 +146,16 @@ int feed_read_snapshot(struct runner *runner, struct bytes in, struct text_build
     runner->handoff.skips_engine_state = is_cleared;
     if (rc == 0 && runner->is_carrier) rc = read_members(runner->feed, members);
     if (rc != 0 || !runner->is_carrier) feed_clear(runner->feed);
+    return rc;
+}
+
+int feed_read_state(struct runner *runner, struct bytes in, struct text_builder *reset_streams)
+{
+    OWNED(bytes_buffer) edited = {0};
+    bool is_reset = runner->handoff.skips_engine_state;
+    struct runner *before = saved_alarms_remove(runner, in, is_reset ? SAVED_STATE_RESET : SAVED_STATE_KEPT);
+    if (before != NULL) snapshot_replace_engine(in, before, &edited);
+    int rc = read_snapshot(runner, before != NULL ? bytes_buffer_view(&edited) : in, reset_streams);
+    saved_alarms_finish(rc == 0 ? runner : NULL, before);
     return rc;
 }

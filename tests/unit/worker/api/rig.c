@@ -153,6 +153,16 @@ int host_try_connector(struct host *host UNUSED, const struct json *request UNUS
 {
     return ERR_FULL;
 }
+int host_check_edits(struct host *host UNUSED, const struct run_check *request UNUSED, struct arena *arena UNUSED,
+                     host_reply_fn done UNUSED, void *arg UNUSED)
+{
+    return ERR_BUSY;
+}
+int host_read_history(struct host *host UNUSED, const char *pipeline_id UNUSED, const struct json *request UNUSED,
+                      host_reply_fn done UNUSED, void *arg UNUSED)
+{
+    return ERR_NOT_FOUND;
+}
 int host_trace_rest(const struct host *host UNUSED, const char *pipeline_id UNUSED,
                     struct host_trace_cursor after UNUSED, struct json_writer *w UNUSED)
 {

@@ -22,7 +22,6 @@ static struct runner *create_runner(const char *source)
     struct runner *runner = NULL;
     OWNED(text_builder) why = {0};
     INVARIANT(runner_create(&runner, &spec, &why) == 0);
-    runner->feed->read_state = feed_read_state;
     return runner;
 }
 static struct input_record message(uint16_t id, const char *payload)
