@@ -20,14 +20,14 @@ static inline uint64_t bits_parity(uint64_t bits)
     return bits;
 }
 
-struct block { /* Bit masks of the quotes and commas in 64 bytes of input. */
+struct block_masks { /* Bit masks of the quotes and commas in 64 bytes of input. */
     uint64_t quotes;
     uint64_t commas;
 };
 
-static inline struct block half_block(const char *at) /* Computes the masks for 32 bytes. */
+static inline struct block_masks half_block(const char *at) /* Computes the masks for 32 bytes. */
 {
-    struct block b = {0};
+    struct block_masks b = {0};
     for (uint32_t i = 0; i < 32; i += LANES) {
         lanes_vector v = lanes_load(at + i);
         b.quotes |= lanes_quotes(v) << i;
@@ -36,24 +36,24 @@ static inline struct block half_block(const char *at) /* Computes the masks for 
     return b;
 }
 
-static inline struct block whole_block(const char *at)
+static inline struct block_masks whole_block(const char *at)
 {
-    struct block low = half_block(at), high = half_block(at + 32);
-    return (struct block){.quotes = low.quotes | high.quotes << 32, .commas = low.commas | high.commas << 32};
+    struct block_masks low = half_block(at), high = half_block(at + 32);
+    return (struct block_masks){.quotes = low.quotes | high.quotes << 32, .commas = low.commas | high.commas << 32};
 }
 
 /* Computes the masks for the last `left` bytes of a message (fewer than 64), using overlapping loads to stay within
  * bounds. */
-static inline struct block last_block(struct text source, uint32_t left)
+static inline struct block_masks last_block(struct text source, uint32_t left)
 {
     const char *end = source.data + source.length;
     if (source.length >= 64) {
-        struct block b = whole_block(end - 64);
-        return (struct block){.quotes = b.quotes >> (64 - left), .commas = b.commas >> (64 - left)};
+        struct block_masks b = whole_block(end - 64);
+        return (struct block_masks){.quotes = b.quotes >> (64 - left), .commas = b.commas >> (64 - left)};
     }
-    struct block low = half_block(source.data), high = half_block(end - 32);
-    return (struct block){.quotes = low.quotes | high.quotes << (left - 32),
-                          .commas = low.commas | high.commas << (left - 32)};
+    struct block_masks low = half_block(source.data), high = half_block(end - 32);
+    return (struct block_masks){.quotes = low.quotes | high.quotes << (left - 32),
+                                .commas = low.commas | high.commas << (left - 32)};
 }
 
 /* Appends `at` plus the index of each set bit to `out` and returns the new end. Writes four entries at a time, even

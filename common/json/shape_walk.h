@@ -19,7 +19,7 @@
 #include "common/json/shape_extract.h"
 
 /* ---- Pass 1: split the message into segments ---- */
-static inline uint64_t commas_of(struct block b, bool ignore_quotes, uint64_t *is_inside, uint64_t *quoted_commas)
+static inline uint64_t commas_of(struct block_masks b, bool ignore_quotes, uint64_t *is_inside, uint64_t *quoted_commas)
 {
     if (ignore_quotes) return b.commas;
     uint64_t inside = bits_parity(b.quotes) ^ *is_inside;

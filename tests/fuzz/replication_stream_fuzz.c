@@ -7,9 +7,11 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/replication/standby.h"
-#include "worker/runtime/state/copy_program.h"
 #include "worker/runtime/feed/feed.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/input/input_queue.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/state/copy_program.h"
 
 #define START_MS UINT64_C(1772359203123)
 #define PROGRAM \

@@ -3,7 +3,7 @@
  * Input n produces output n at QoS 2. The output's content depends on the input's arrival time, which is modeled as a
  * random bit. An input that is processed twice can therefore produce two different outputs.
  *
- * The model omits the input backlog and the members of a shared feed (ADR 19).
+ * The model omits the input queue and the members of a shared feed (ADR 19).
  *
  * The corresponding code is in feed/takeover.c and output/deferred.c in worker/runtime, worker/connectors/mqtt/client.c
  * and coordinator/control/apply/standby.c. */
@@ -184,7 +184,7 @@ inline connect(x) {
 }
 
 /* ---- Replication ---- */
-inline send_snapshot(x, s) { /* Models instance_write_snapshot(). */
+inline send_snapshot(x, s) { /* Models feed_write_state(). */
     printf("%d sends a snapshot to %d\n", x, s);
     do :: w < WORKERS -> if :: primary_of[w] == x -> primary_of[w] = NO_WORKER :: else fi; w++ :: else -> break od;
     drain(records[x]);
@@ -242,7 +242,7 @@ inline discard_state(x) {
     role[x] = STOPPED; processed[x] = 0; settled[x] = 0; unreleased_from[x] = 0;
     do :: w < INPUTS -> value[at(x, w)] = 0; w++ :: else -> break od
 }
-inline set_standby(x) { /* Models instance_set_standby(). */
+inline set_standby(x) { /* Models runner_set_standby(). */
     printf("%d receives standby epoch %d\n", x, epoch);
     replication_epoch[x] = epoch;
     reports_in_sync[x] = 0;

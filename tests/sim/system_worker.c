@@ -8,7 +8,10 @@
 #include "tests/sim/system.h"
 #include "worker/host/host_internal.h"
 #include "worker/node_internal.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/sessions/channel.h"
 
 /* ---- Link-time replacements for threads ---- */
 int __wrap_data_thread_start(struct data_thread **out);

@@ -196,6 +196,24 @@ LAYERS = {
         "common/base",
     ],
 }
+# The headers that the host may include. The other headers of the runtime define the data thread's structs.
+RUNTIME_INTERFACE = {
+    "worker/runtime/feed/feed.h",
+    "worker/runtime/input/injection_keys.h",
+    "worker/runtime/inspect/history.h",
+    "worker/runtime/inspect/preview.h",
+    "worker/runtime/inspect/tail.h",
+    "worker/runtime/inspect/trace.h",
+    "worker/runtime/inspect/trace_delivery.h",
+    "worker/runtime/report.h",
+    "worker/runtime/results.h",
+    "worker/runtime/runner.h",
+    "worker/runtime/state/alarms.h",
+    "worker/runtime/state/copy_program.h",
+    "worker/runtime/state/release_0_3.h",
+    "worker/runtime/state/reshard.h",
+    "worker/runtime/state/snapshot.h",
+}
 # (folder, dependency) -> the only files of the dependency that the folder may include.
 ONLY_FILES = {
     ("cli", "coordinator"): {"coordinator/node.h", "coordinator/options.def", "coordinator/backup_archive.h"},
@@ -204,6 +222,7 @@ ONLY_FILES = {
     ("coordinator/sessions", "raft"): {"raft/status.h"},
     ("coordinator", "common/engine"): {"common/engine/diagnose/explanation.h", "common/engine/diagnose/comparison.h"},
     ("worker/runtime", "worker/connectors/log"): {"worker/connectors/log/log_coverage.h"},
+    ("worker/host", "worker/runtime"): RUNTIME_INTERFACE,
     ("worker/api", "worker/host"): {"worker/host/host.h", "worker/host/host_inspect.h"},
     ("common/engine", "common/vpl"): {
         "common/vpl/program/format_spec.h",
@@ -369,6 +388,8 @@ def check_includes(path, lines):
             find(path, number, f'"{name}" does not start at the project root')
             continue
         target = folder_of(name)
+        if path in RUNTIME_INTERFACE and target == folder and name not in RUNTIME_INTERFACE:
+            find(path, number, f"the host includes this header, so it must not include {name}")
         if folder in LAYERS and target != folder:
             if target not in LAYERS[folder]:
                 find(path, number, f"{folder} must not include {target} ({name})")
@@ -469,10 +490,26 @@ def check_dead_headers(paths, texts):
                 find(path, 1, "includes no header of its own folder")
 
 
+def check_tags(texts):
+    """No two headers define the same struct. A struct in a C file is local, like a static function."""
+    headers = {}
+    for path, text in texts.items():
+        if not path.endswith(".h") or path.startswith(("tests/", "bench/")):
+            continue
+        for match in re.finditer(r"\bstruct (\w+) \{", strip_comments(text)):
+            if headers.setdefault(match.group(1), path) != path:
+                line = text.count("\n", 0, match.start()) + 1
+                find(path, line, f"{headers[match.group(1)]} also defines {match.group(1)}; rename one of them")
+
+
 def check_readmes():
     suites = [f"tests/{name}" for name in "unit sim lang fuzz drills harness process tidy e2e-scaling e2e-raft".split()]
-    api_folders = [f"coordinator/api/{name}" for name in structure.SUBFOLDERS["coordinator/api"] if name]
-    for folder in list(LAYERS) + ["tests", "bench", "docker", "docs", "web"] + suites + api_folders:
+    subfolders = {
+        path.parent.relative_to(ROOT).as_posix()
+        for component in ("coordinator/api", "worker/runtime")
+        for path in ROOT.glob(f"{component}/*/*.c")
+    }
+    for folder in list(LAYERS) + ["tests", "bench", "docker", "docs", "web"] + suites + sorted(subfolders):
         path = ROOT / folder
         if not path.exists() or not any(path.iterdir()):
             continue
@@ -552,6 +589,7 @@ def main():
             check_names(path, code)
             check_globals(path, code)
     check_dead_headers(paths, texts)
+    check_tags(texts)
     check_readmes()
     check_process_tests()
     check_pages()

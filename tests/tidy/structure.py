@@ -96,5 +96,3 @@ def check(texts, strip_comments, find):
                 find(
                     path, number, f'"{match.group()}" is specific to MQTT; use the interfaces in worker/connectors/api'
                 )
-            if '"worker/runtime/runtime.h"' in line and not re.fullmatch(r"worker/runtime/[\w/]+\.c", path):
-                find(path, number, "only the C files of worker/runtime may access the data thread's structs")

@@ -78,7 +78,7 @@ struct slot_metrics {
     struct metric *up, *epoch, *in, *out, *expired, *refused, *tables_incomplete, *lost, *filtered, *late, *in_flight,
         *unaccounted, *last_event, *gaps, *restarts, *unnumbered, *processing;
     struct metric *backpressure, *output_age, *lag;
-    struct metric *in_sync, *state_bytes, *state_budget, *state_lost; /* NULL for a stateless pipeline. */
+    struct metric *in_sync, *state_bytes, *state_budget, *state_lost; /* NULL for a direct pipeline. */
     struct metric *invalid_times, *clock_steps, *listening_pauses, *not_listening, *watermark_forced, *periods_skipped;
     struct metric *events_reduced;
     struct metric *errors[3], *dead_letters[HOST_DEAD_LETTERS];

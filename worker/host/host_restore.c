@@ -254,7 +254,7 @@ static void on_loaded(struct state_job *job)
     slot_set_state(slot, RUN_STARTING, NULL, NULL, false);
 }
 
-/* The inputs behind queued records are already acknowledged. A stateless version that inherits such records therefore
+/* The inputs behind queued records are already acknowledged. A direct version that inherits such records therefore
  * runs with a feed, until it next starts without any. So does one that must remove alarms. */
 static void load(struct pipeline_slot *slot)
 {
@@ -395,7 +395,7 @@ void slot_finish_restore(struct pipeline_slot *slot)
     }
     savepoint_release(&slot->restore.savepoint);
     slot->claim = RUN_CLAIM_NONE;
-    /* A stateless version leaves the copy until the coordinators release it. */
+    /* A direct version leaves the copy until the coordinators release it. */
     if (!next->has_feed) return;
     /* The runner supersedes the stored copy. A journal that it does not replace would later pass for current. */
     if (next->replication->state_dir == NULL) copy_store_delete(store, slot_copy(slot));

@@ -57,7 +57,7 @@ void slot_serve(struct pipeline_slot *slot)
 {
     if (slot->next->thread != NULL) return;
     savepoint_release(&slot->restore.savepoint);
-    if (!slot->next->has_feed) { /* A stateless version needs nothing from the copy. */
+    if (!slot->next->has_feed) { /* A direct version needs nothing from the copy. */
         slot->target.is_in_sync = true;
         slot_set_state(slot, RUN_PREPARED, NULL, NULL, false);
         return;

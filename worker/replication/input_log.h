@@ -117,7 +117,7 @@ struct input_record { /* A decoded record borrows from the input buffer. */
     bool is_unqueued;
     uint16_t member; /* The target of a record that is neither a message nor a broadcast. 0 is the feed's runner. */
     uint16_t channel; /* Channel index, for records that refer to a channel. */
-    struct position position; /* For INPUT_MESSAGE. */
+    struct record_position position; /* For INPUT_MESSAGE. */
     uint16_t subscription; /* For INPUT_MESSAGE. See struct connection_message. */
     bool is_retained; /* For INPUT_MESSAGE. */
     bool is_duplicate; /* For INPUT_MESSAGE. It affects only counters, and is not encoded. */

@@ -1,5 +1,9 @@
-/* The allowed transitions of runners and channels. runtime.h describes the phases. */
-#include "worker/runtime/runtime.h"
+/* The allowed transitions of runners and channels. phases.h describes the phases. */
+#include "worker/runtime/phases.h"
+
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define TO(phase) (1u << (phase))
 

@@ -1,7 +1,10 @@
 /* Passes tasks and reports between the control loop and the data thread of a runner. */
+#include "worker/runtime/report.h"
+
 #include "common/base/mem.h"
 #include "worker/replication/journal.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/runner.h"
 
 void runner_attach(struct runner *runner, struct data_thread *thread, struct mailbox *control)
 {

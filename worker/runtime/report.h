@@ -6,6 +6,7 @@
 #include "worker/connectors/api/connector.h"
 
 struct channel;
+struct feed;
 struct runner;
 
 enum report_kind {
@@ -67,3 +68,4 @@ struct runner_report {
 
 void runner_report(struct runner *runner, struct runner_report *report); /* Takes ownership of the report. */
 void runner_report_kind(struct runner *runner, enum report_kind kind); /* Sends a report without data. */
+void feed_send_reports(struct feed *feed); /* Sends the reports that have waited for a sync of the journal. */

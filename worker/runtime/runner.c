@@ -1,10 +1,39 @@
 /* The lifecycle of a runner on its data thread. See enum runner_phase. */
+#include "worker/runtime/runner.h"
+
 #include <inttypes.h>
 
 #include "common/base/clock.h"
 #include "common/base/log.h"
+#include "common/engine/operators/tables.h"
 #include "worker/replication/journal.h"
-#include "worker/runtime/runtime.h"
+#include "worker/replication/primary.h"
+#include "worker/runtime/feed/edit.h"
+#include "worker/runtime/feed/fed_channel.h"
+#include "worker/runtime/feed/feed.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/feed/members.h"
+#include "worker/runtime/health/counters.h"
+#include "worker/runtime/health/health.h"
+#include "worker/runtime/input/acks.h"
+#include "worker/runtime/input/batch.h"
+#include "worker/runtime/input/evaluate.h"
+#include "worker/runtime/input/input.h"
+#include "worker/runtime/input/listening.h"
+#include "worker/runtime/input/timekeeping.h"
+#include "worker/runtime/loading/retained.h"
+#include "worker/runtime/loading/tables.h"
+#include "worker/runtime/output/dead_letter.h"
+#include "worker/runtime/output/deferred.h"
+#include "worker/runtime/output/output.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/output/send.h"
+#include "worker/runtime/output/sink_positions.h"
+#include "worker/runtime/phases.h"
+#include "worker/runtime/report.h"
+#include "worker/runtime/results.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 /* How long a close waits for the standby and for sinks on other connections. Unconfirmed outputs may be duplicated. */
 #define SETTLE_TIMEOUT_MS 4000u

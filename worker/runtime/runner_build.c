@@ -1,20 +1,39 @@
 /* Builds a runner from its assignment. This compiles the program, resolves parameters and assigns connectors to
  * channels. The code runs on the thread pool and must not use an event loop. */
 
+#include "worker/runtime/runner_build.h"
+
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
+#include "common/base/tzdata.h"
 #include "common/base/workdir.h"
 #include "common/catalog/connector_params.h"
 #include "common/catalog/connector_type.h"
 #include "common/catalog/session_layout.h"
+#include "common/catalog/session_list.h"
 #include "common/catalog/shard.h"
+#include "common/engine/diagnose/gap_watch.h"
 #include "common/vpl/program/feed.h"
+#include "worker/connectors/api/activity.h"
 #include "worker/connectors/registry.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/feed/feed.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/health/health.h"
+#include "worker/runtime/input/batch.h"
+#include "worker/runtime/input/injection_keys.h"
 #include "worker/runtime/inspect/trace.h"
-#include "common/base/tzdata.h"
 #include "worker/runtime/inspect/trace_delivery.h"
+#include "worker/runtime/loading/seen_topics.h"
+#include "worker/runtime/output/dead_letter.h"
+#include "worker/runtime/output/output.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/report.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
+#include "worker/runtime/sessions/session_record.h"
+#include "worker/runtime/state/reshard.h"
 
 /* After this many outputs, the engine yields so that they can be sent and other pipelines can run. */
 #define OUTPUTS_AT_ONCE 10000u

@@ -39,7 +39,7 @@ static bool is_loss_planned(const struct planner *p, const struct worker *worker
 
 /* Fails over to the in-sync standby unless its worker was declared lost earlier in this plan. If that worker is
  * declared lost later in the plan, the instance waits for it. Without a standby, the next plan places a
- * stateful instance, because the losses decide which of its copies are reachable. */
+ * instance with a feed, because the losses decide which of its copies are reachable. */
 static void add_failover(struct planner *p, struct command *cmd, const struct instance *instance)
 {
     const struct standby *standby = &instance->standby;

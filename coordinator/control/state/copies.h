@@ -17,7 +17,7 @@ const struct worker *copies_reachable_worker(const struct control *c, const stru
 /* True if `worker` would store this instance's state on disk as primary or standby. */
 bool instance_is_on_disk_of(const struct instance *instance, const struct worker *worker);
 
-/* True if the next start needs a copy. False for a stateless or new pipeline, and after a reset without a copy. */
+/* True if the next start needs a copy. False for a direct or new pipeline, and after a reset without a copy. */
 bool copies_are_needed(const struct instance *instance);
 /* Returns a connected worker with a readable in-sync copy, preferring the primary, or NULL. */
 const struct worker *copies_source(const struct control *c, const struct instance *instance);

@@ -12,7 +12,7 @@
 enum delivery { DELIVERY_AT_MOST_ONCE = 0, DELIVERY_AT_LEAST_ONCE = 1, DELIVERY_EXACTLY_ONCE = 2 };
 
 /* Identifies an input within its source. The input log stores it, and only the source's progress_ops interpret it. */
-struct position {
+struct record_position {
     uint64_t offset;
     uint16_t partition;
 };
@@ -24,7 +24,7 @@ struct connection_message { /* Valid only during the callback. */
     struct bytes payload;
     uint64_t received_ns; /* Monotonic time. Messages from one read share the same value. */
     uint64_t ack; /* Token to pass to source_ops.ack. It expires with the connection. */
-    struct position position;
+    struct record_position position;
     bool is_duplicate; /* The broker is redelivering this message. */
     bool has_new_id; /* A redelivery may have a different position than the original. */
     bool is_durable; /* The source redelivers this message unless it is acknowledged. */

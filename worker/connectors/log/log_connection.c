@@ -92,7 +92,7 @@ static void run_writer(struct log *log)
     job_thread_run(&log->writer->job.thread);
 }
 
-/* A failed batch does not end a connection with inputs, because a stateless pipeline would process them again. */
+/* A failed batch does not end a connection with inputs, because a direct pipeline would process them again. */
 static void on_written(void *self, const char *error)
 {
     struct log *log = self;

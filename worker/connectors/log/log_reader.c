@@ -55,7 +55,7 @@ void log_batch_take(struct log_batch *batch, struct connection_message *message)
     message->topic = text_slice((const char *)take_record(batch).data + sizeof head, head.topic_bytes);
     message->headers = text_slice(message->topic.data + head.topic_bytes, head.headers_bytes);
     message->payload = bytes_of(message->headers.data + head.headers_bytes, head.payload_bytes);
-    message->position = (struct position){head.offset, (uint16_t)head.partition};
+    message->position = (struct record_position){head.offset, (uint16_t)head.partition};
 }
 
 /* ---- Receiving ---- */

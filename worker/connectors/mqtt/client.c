@@ -5,7 +5,7 @@
  * exactly-once outputs. An MQTT 5 broker can refuse an output and stay connected, so the PUBACK also waits for its
  * responses, unless the pipeline saves its outputs.
  *
- * When a session is resumed, the broker redelivers unacknowledged inputs, and a stateless pipeline regenerates their
+ * When a session is resumed, the broker redelivers unacknowledged inputs, and a direct pipeline regenerates their
  * outputs. The old outputs are resent only if the broker lost their input in a crash.
  *
  * While the send window is full, inputs are buffered unacknowledged, so flow control stops the broker. The client still
@@ -1017,7 +1017,7 @@ static int client_open_tls(struct mqtt_client *c, struct text_builder *why)
     mqtt_options_free(&c->mqtt);
     return ERR_INVALID;
 }
-/* A stateless pipeline repeats its unacknowledged inputs after a crash, so its window is as small as possible. With a
+/* A direct pipeline repeats its unacknowledged inputs after a crash, so its window is as small as possible. With a
  * shared subscription, a large window would assign messages to a slow replica that the others could process. */
 static uint32_t default_inflight(const struct connection_options *options, uint32_t lowest)
 {

@@ -8,15 +8,33 @@
  *
  * The state of an operator moves in constant time unless its layout changes. A large conversion runs on the thread
  * pool, and the inputs wait in the input queue. */
+#include "worker/runtime/feed/edit.h"
+
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "common/engine/diagnose/gap_watch.h"
+#include "worker/connectors/api/activity.h"
 #include "worker/replication/fork_snapshot.h"
 #include "worker/replication/standby.h"
 #include "worker/replication/standby_link.h"
-#include "worker/runtime/state/copy_program.h"
 #include "worker/runtime/feed/feed.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/feed/members.h"
+#include "worker/runtime/feed/replay.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/input/timekeeping.h"
+#include "worker/runtime/loading/tables.h"
+#include "worker/runtime/output/deferred.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/phases.h"
+#include "worker/runtime/report.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_build.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
+#include "worker/runtime/state/alarms.h"
+#include "worker/runtime/state/copy_program.h"
 #include "worker/runtime/state/release_0_3.h"
-#include "worker/runtime/runtime.h"
 #include "worker/runtime/state/snapshot.h"
 
 /* ---- Releasing the previous runner ---- */

@@ -1,7 +1,18 @@
 /* A member's source has no connection. It is ready while the carrier's source is subscribed to all of its filters. */
+#include "worker/runtime/feed/fed_channel.h"
+
 #include "common/base/mem.h"
 #include "common/base/topic.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/feed/members.h"
+#include "worker/runtime/loading/retained.h"
+#include "worker/runtime/loading/seen_topics.h"
+#include "worker/runtime/loading/tables.h"
+#include "worker/runtime/phases.h"
+#include "worker/runtime/report.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 static const struct connection_filter *find_cover(const struct source_session *session, const char *filter)
 {

@@ -2,7 +2,15 @@
 #include "worker/runtime/feed/feed.h"
 
 #include "common/base/mem.h"
-#include "worker/runtime/runtime.h"
+#include "common/engine/shared_input.h"
+#include "worker/buffer/queue.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/feed/replay.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 struct feed *feed_create(const struct runner_spec *from)
 {

@@ -1,8 +1,21 @@
 /* Passes a feed's inputs to its pipelines, and changes the members of a shared feed
  * (docs/internals/adr/0019-shared-feeds.md). A member that cannot take an input falls behind, so it never delays the
  * others. Only the primary decides that, and logs the decision before the input. */
+#include "worker/runtime/feed/members.h"
+
 #include "common/base/mem.h"
-#include "worker/runtime/runtime.h"
+#include "common/engine/shared_input.h"
+#include "worker/connectors/api/activity.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/input/evaluate.h"
+#include "worker/runtime/input/input_queue.h"
+#include "worker/runtime/loading/seen_topics.h"
+#include "worker/runtime/phases.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
+#include "worker/runtime/state/alarms.h"
 
 /* ---- Changes ---- */
 
@@ -19,7 +32,7 @@ static void add_retained(struct member *member, struct bytes messages)
     struct input_record record;
     bytes_buffer_append(&member->retained, messages.data, messages.length);
     while (member->runner != NULL && input_record_read(&messages, &record) == INPUT_FOUND)
-        seen_note(runner_source(member->runner), record.topic, record.payload);
+        seen_note(runner_source(member->runner)->data->seen, record.topic, record.payload);
 }
 
 bool feed_apply_change(struct feed *feed, const struct input_record *record)
@@ -150,7 +163,7 @@ static void share_message(struct feed *feed, const struct input_record *record)
         if (member->filters_hash != filters_hash) filter = runner_match(runner, record->topic);
         filters_hash = member->filters_hash;
         if (filter == NULL) continue;
-        seen_note(member->source, record->topic, record->payload);
+        seen_note(member->source->data->seen, record->topic, record->payload);
         member->batch_inputs++;
         member->uncounted_inputs++;
         member->last_message_wall_ms = record->number;

@@ -1,8 +1,34 @@
 /* Connects a feed to worker/replication. Applies the records of a primary or a journal, and writes the records
  * that start a log. */
+#include "worker/runtime/feed/replay.h"
+
 #include "common/base/clock.h"
+#include "common/engine/operators/tables.h"
+#include "worker/replication/primary.h"
 #include "worker/replication/standby_link.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/feed/edit.h"
+#include "worker/runtime/feed/fed_channel.h"
+#include "worker/runtime/feed/feed.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/feed/members.h"
+#include "worker/runtime/feed/takeover.h"
+#include "worker/runtime/input/batch.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/input/evaluate.h"
+#include "worker/runtime/input/inject.h"
+#include "worker/runtime/input/timekeeping.h"
+#include "worker/runtime/loading/seen_topics.h"
+#include "worker/runtime/loading/tables.h"
+#include "worker/runtime/output/deferred.h"
+#include "worker/runtime/output/output.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/output/send.h"
+#include "worker/runtime/output/sink_positions.h"
+#include "worker/runtime/report.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
+#include "worker/runtime/state/alarms.h"
 
 /* ---- Applying records ---- */
 
@@ -71,7 +97,7 @@ static int apply_input(struct runner *runner, const struct input_record *record)
         const struct channel *channel = runner->channels[record->channel];
         struct connection_message message = input_record_message(record);
         if (!channel->class->source->progress->advance(channel->data->progress, &message)) return 0;
-        seen_note(channel, record->topic, record->payload);
+        seen_note(channel->data->seen, record->topic, record->payload);
         if (record->is_retained) seen_note_retained(channel, &message);
     }
     if (is_message || record->is_broadcast) {

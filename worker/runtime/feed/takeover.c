@@ -6,8 +6,18 @@
  * 3. If the coordinators promote the standby instead, the host stops its acknowledgements. A runner takes over
  *    the feed (edit.c), and sends the queued outputs whose delivery the primary did not report.
  * 4. The runner connects, which takes the sessions from the previous primary. */
+#include "worker/runtime/feed/takeover.h"
+
 #include "common/base/mem.h"
-#include "worker/runtime/runtime.h"
+#include "worker/replication/primary.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/output/deferred.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/output/send.h"
+#include "worker/runtime/report.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 static void report_standby(struct runner *runner, enum report_kind kind, uint64_t epoch)
 {

@@ -1,8 +1,19 @@
 /* Finds the backlogs among a runner's queues in each health check. It reports them to the control loop, and observes
  * one condition for all sinks: sink_backlog, or buffer_full once little space or time is left. */
+#include "worker/runtime/health/backlog_watch.h"
+
 #include "common/base/clock.h"
 #include "common/base/mem.h"
-#include "worker/runtime/runtime.h"
+#include "worker/buffer/queue.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/health/conditions.h"
+#include "worker/runtime/health/health.h"
+#include "worker/runtime/input/input_queue.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/report.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define BACKLOG_CHECKS 3u /* Records that wait for fewer checks are merely in flight. */
 #define CAUGHT_UP_CHECKS 2u

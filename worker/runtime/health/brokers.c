@@ -1,7 +1,11 @@
 /* Tracks what is known about the brokers of a runner (common/catalog/broker_traits.h), and reports the guarantees
  * that they cannot support. */
+#include "worker/runtime/health/brokers.h"
+
 #include "common/catalog/broker_traits.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/health/conditions.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define WEAKENED_FIX \
     "use another broker or change its settings and run 'perun probe CONNECTOR', or request less in .to()"

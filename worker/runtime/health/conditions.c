@@ -1,10 +1,15 @@
 /* Decides when conditions appear and clear. health.c supplies the observations. */
+#include "worker/runtime/health/conditions.h"
+
 #include <stdarg.h>
 #include <stdio.h>
 
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/phases.h"
+#include "worker/runtime/report.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
 
 #define GAP_CHECKS_MAX (600000u / CHECK_MS) /* Occurrences that are further apart count as unrelated. */
 

@@ -1,9 +1,18 @@
 /* Publishes the counters of a runner to other threads, and logs those that indicate a problem. */
+#include "worker/runtime/health/counters.h"
+
 #include <inttypes.h>
 
 #include "common/base/log.h"
+#include "common/engine/diagnose/gap_watch.h"
 #include "common/engine/operators/rule_metrics.h"
-#include "worker/runtime/runtime.h"
+#include "common/engine/time/time_field.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/input/timekeeping.h"
+#include "worker/runtime/results.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define OPERATOR_LINES_MAX 10u /* Operators logged per interval. The statistics list all of them. */
 #define LOG_INTERVAL_MS 60000u

@@ -1,7 +1,12 @@
 /* Runs the checks for missing shards on the runner that the coordinators have chosen. */
+#include "worker/runtime/health/coverage.h"
+
 #include "common/base/mem.h"
 #include "worker/connectors/log/log_coverage.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/health/health.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 struct coverage {
     struct thread_task task;

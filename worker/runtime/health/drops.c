@@ -1,7 +1,16 @@
 /* Watches the number of messages that a broker has dropped. One channel per broker and data thread reads the counter
  * through a separate connection, which keeps working when the channel's own queue at the broker is full. */
+#include "worker/runtime/health/drops.h"
+
 #include "common/json/value.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/health/conditions.h"
+#include "worker/runtime/health/health.h"
+#include "worker/runtime/loading/tables.h"
+#include "worker/runtime/phases.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
+#include "worker/runtime/sessions/circuit_breaker.h"
 
 #define RETRY_MS 2000u
 #define RETRY_UNSUPPORTED_MS 600000u /* The broker ended the watch without ever sending the counter. */

@@ -1,4 +1,6 @@
 /* Observes the conditions of conditions.def that are visible on a worker. */
+#include "worker/runtime/health/health.h"
+
 #include <inttypes.h>
 
 #include "common/base/clock.h"
@@ -6,9 +8,28 @@
 #include "common/engine/diagnose/field_watch.h"
 #include "common/engine/diagnose/type_watch.h"
 #include "common/engine/diagnose/value_watch.h"
+#include "common/engine/operators/tables.h"
+#include "common/engine/time/time_field.h"
 #include "worker/buffer/state_dir.h"
+#include "worker/connectors/api/outbox.h"
 #include "worker/replication/journal.h"
-#include "worker/runtime/runtime.h"
+#include "worker/replication/primary.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/health/backlog_watch.h"
+#include "worker/runtime/health/brokers.h"
+#include "worker/runtime/health/conditions.h"
+#include "worker/runtime/health/coverage.h"
+#include "worker/runtime/health/drops.h"
+#include "worker/runtime/input/acks.h"
+#include "worker/runtime/input/batch.h"
+#include "worker/runtime/output/output.h"
+#include "worker/runtime/output/resend.h"
+#include "worker/runtime/output/send.h"
+#include "worker/runtime/phases.h"
+#include "worker/runtime/report.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define BEHIND_SAMPLES 9u /* Out of SUSTAINED_CHECKS. */
 #define CAUGHT_UP_SAMPLES 6u

@@ -24,26 +24,6 @@ struct channel_drops { /* Decides whether the broker's drops can have affected a
     bool lacked_reading; /* The channel was connected before the first reading arrived. */
 };
 
-struct backlog_watch { /* Decides whether one queue is a backlog. See backlog_watch.c. */
-    struct backlog_trend trend;
-    uint64_t peak_records;
-    uint64_t timed_record; /* The timed record has left the queue once queue.removed reaches this value. */
-    uint32_t wait_checks, previous_wait_checks; /* Of the timed record and of the one before it. */
-    bool is_stopped; /* At the last check, the queue's sink was down or its engine was paused. */
-    bool is_overdue; /* The queue is stopped or its records wait too long, so a full buffer may discard them. */
-    bool is_backlog;
-    bool is_sustained; /* The backlog or the outage deserves a condition. */
-};
-
-/* Counts the messages for one pipeline in the input queue, which also has clock readings and the messages of other
- * members. New messages are counted as they arrive, and older ones by input_queue_count_messages. */
-struct message_count {
-    bool is_valid;
-    uint64_t processed, filters_hash; /* The count restarts if these members of struct member change. */
-    uint64_t messages;
-    uint64_t next, end; /* The records that are not counted yet, as offsets from the cursor. */
-};
-
 struct channel_health {
     char *error; /* Why the channel is not connected. NULL if it is, or if its first attempt has not failed. Owned. */
     struct channel_problem *problems;

@@ -10,8 +10,13 @@
  * A deferred acknowledgement is a record of 1 + channels_count words. It contains the token and the value that each
  * channel's delivered_mark must reach. */
 
+#include "worker/runtime/input/acks.h"
+
 #include "common/base/mem.h"
-#include "worker/runtime/runtime.h"
+#include "worker/connectors/api/outbox.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 static uint64_t word_at(const uint8_t *words, size_t index)
 {

@@ -1,9 +1,26 @@
 /* Applies backpressure, runs time-driven work and finishes each batch of inputs. A runner that has used up its slice
  * yields: it pauses its inputs and continues from a timer, after the other pipelines of the thread have run. If it
  * keeps yielding, its engine falls behind and the inputs go to the input queue. */
+#include "worker/runtime/input/batch.h"
+
 #include "common/base/clock.h"
+#include "worker/replication/primary.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/feed/members.h"
+#include "worker/runtime/health/counters.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/input/evaluate.h"
+#include "worker/runtime/input/inject.h"
+#include "worker/runtime/input/timekeeping.h"
 #include "worker/runtime/inspect/trace.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/output/deferred.h"
+#include "worker/runtime/output/output.h"
+#include "worker/runtime/output/send.h"
+#include "worker/runtime/phases.h"
+#include "worker/runtime/report.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define DUE_RETRY_MS 10u /* Retry interval for time-driven work under backpressure. */
 #define OVERLOAD_YIELDS 10u /* Consecutive yields after which the inputs no longer wait at the broker. */

@@ -2,9 +2,24 @@
  * own times. The results are therefore those of a pipeline that never fell behind.
  *
  * The primary logs only how many inputs it has processed. A standby reads them from its own input queue. */
+#include "worker/runtime/input/cursor.h"
+
 #include <errno.h>
 
-#include "worker/runtime/runtime.h"
+#include "common/engine/operators/tables.h"
+#include "worker/buffer/queue.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/input/batch.h"
+#include "worker/runtime/input/evaluate.h"
+#include "worker/runtime/input/input_queue.h"
+#include "worker/runtime/input/timekeeping.h"
+#include "worker/runtime/loading/tables.h"
+#include "worker/runtime/output/deferred.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/output/send.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define SLICE_RECORDS 4096u
 #define SLICE_SHARES_MAX 8u /* Members that are behind divide a slice, but a smaller part would be mostly overhead. */

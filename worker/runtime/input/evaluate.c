@@ -1,11 +1,26 @@
 /* Runs the engine in slices of about SLICE_STEPS. A slice ends between two events or timers. Steps are deterministic,
  * and each further slice is replicated as an INPUT_CLOCK record, so a standby stops at the same events as its primary.
  */
+#include "worker/runtime/input/evaluate.h"
+
 #include <inttypes.h>
 
 #include "common/base/log.h"
-#include "worker/runtime/runtime.h"
+#include "common/engine/diagnose/gap_watch.h"
+#include "common/engine/shared_input.h"
+#include "worker/connectors/api/activity.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/health/conditions.h"
+#include "worker/runtime/input/acks.h"
+#include "worker/runtime/input/batch.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/input/input_queue.h"
 #include "worker/runtime/inspect/trace.h"
+#include "worker/runtime/output/dead_letter.h"
+#include "worker/runtime/output/deferred.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define GAP_LINE_EVERY_MS 1000u
 

@@ -1,9 +1,20 @@
 /* Runs injected events. Each logged event carries the idempotency key of its request, so any prefix of the log shows
  * how far the request got. A retry continues from there. Injections run one after another, so a concurrent duplicate
  * finds the result of the first request. */
+#include "worker/runtime/input/inject.h"
+
 #include "common/base/clock.h"
-#include "worker/runtime/runtime.h"
+#include "worker/connectors/api/activity.h"
+#include "worker/replication/primary.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/input/batch.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/input/injection_keys.h"
+#include "worker/runtime/input/timekeeping.h"
 #include "worker/runtime/inspect/trace.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/state/alarms.h"
 
 static void run_event(struct runner *runner, const struct input_record *event, struct injection *injection)
 {

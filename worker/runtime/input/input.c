@@ -1,7 +1,21 @@
 /* The data path from source connections to the engine. acks.c decides when an input is acknowledged. Once
  * buffers have grown, this code makes no allocation, lock or system call per event. */
+#include "worker/runtime/input/input.h"
+
 #include "common/base/clock.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/feed/members.h"
+#include "worker/runtime/health/health.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/input/evaluate.h"
+#include "worker/runtime/input/input_queue.h"
+#include "worker/runtime/input/listening.h"
+#include "worker/runtime/loading/retained.h"
+#include "worker/runtime/loading/seen_topics.h"
+#include "worker/runtime/output/dead_letter.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 static struct input_record record_of(const struct channel *channel, const struct connection_message *message)
 {
@@ -52,7 +66,7 @@ static bool process(struct channel *channel, const struct connection_message *me
     if (UNLIKELY(message->is_stored) && !needs_stored(channel, message)) return true;
     if (UNLIKELY(message->is_retained) && retained_is_outdated(channel, message)) return false;
     if (runner->has_feed && !channel->class->source->progress->advance(channel->data->progress, message)) return false;
-    seen_note(channel, message->topic, message->payload);
+    seen_note(channel->data->seen, message->topic, message->payload);
     if (UNLIKELY(message->is_retained)) seen_note_retained(channel, message);
     if (runner->is_carrier || UNLIKELY(runner_is_behind(runner))) {
         feed_broadcast(runner->feed, record_of(channel, message));

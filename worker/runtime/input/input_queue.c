@@ -2,9 +2,19 @@
  * (docs/internals/adr/0017-store-and-forward.md). A feed stores each input once, and every pipeline that is behind has
  * its own cursor. A primary, a standby and a replay all maintain the input queue and the cursors. cursor.c moves them.
  */
+#include "worker/runtime/input/input_queue.h"
+
 #include "common/base/clock.h"
 #include "common/base/topic.h"
-#include "worker/runtime/runtime.h"
+#include "worker/buffer/queue.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/health/backlog_watch.h"
+#include "worker/runtime/health/conditions.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define COUNTED_RECORDS_MAX 16384u /* Per health check. */
 

@@ -2,7 +2,13 @@
 #include "worker/runtime/input/listening.h"
 
 #include "common/base/clock.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/input/batch.h"
+#include "worker/runtime/input/timekeeping.h"
+#include "worker/runtime/phases.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define PING_MS 1000u
 #define PING_RETRY_MS 250u /* Applies while a source has unacknowledged inputs or an unanswered ping. */

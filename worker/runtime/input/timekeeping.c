@@ -7,7 +7,15 @@
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
-#include "worker/runtime/runtime.h"
+#include "worker/replication/primary.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/feed/members.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/input/evaluate.h"
+#include "worker/runtime/phases.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define PAUSE_LOG_INTERVAL_MS 60000u
 

@@ -12,8 +12,10 @@
 #include "common/engine/operators/tables.h"
 #include "worker/replication/history_files.h"
 #include "worker/replication/journal_file.h"
+#include "worker/runtime/loading/tables.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
 #include "worker/runtime/state/copy_program.h"
-#include "worker/runtime/runtime.h"
 #include "worker/runtime/state/snapshot.h"
 
 #define PAGE_BYTES (512u << 10)

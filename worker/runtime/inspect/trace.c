@@ -4,9 +4,12 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/base/payload_text.h"
-#include "common/json/value.h"
 #include "common/engine/diagnose/explanation.h"
-#include "worker/runtime/runtime.h"
+#include "common/json/value.h"
+#include "worker/runtime/input/batch.h"
+#include "worker/runtime/report.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
 
 /* Sampling is limited by both rate and CPU time, so an expensive input is followed by a long pause. The traced
  * pipelines of a thread share the CPU budget equally. */

@@ -3,8 +3,12 @@
 
 #include "common/base/mem.h"
 #include "common/engine/diagnose/inspect.h"
+#include "worker/runtime/health/backlog_watch.h"
 #include "worker/runtime/inspect/preview.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/report.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define FOLLOWED_MAX 64u
 #define OVERDUE_MS 2000u

@@ -3,9 +3,14 @@
  * A log or a database delivers everything at once, so its fetch ends after one attempt. A broker may pause. Its
  * first batch ends at the first pause, or after ATTEMPTS_MAX failures. The fetch then continues until an attempt is
  * complete. Each attempt starts from the beginning, so the owner must tolerate repeated messages. */
+#include "worker/runtime/loading/fetch.h"
+
 #include "common/base/limits.h"
 #include "common/base/mem.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/loading/tables.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define ATTEMPTS_MAX 3u
 #define RETRY_MS 250u

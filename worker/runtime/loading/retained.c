@@ -7,12 +7,28 @@
  * follow the inputs that have arrived so far.
  *
  * Any other pipeline receives them through its own subscription, and requests them again if its connection ends. */
+#include "worker/runtime/loading/retained.h"
+
 #include <inttypes.h>
 
 #include "common/base/map.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
-#include "worker/runtime/runtime.h"
+#include "worker/replication/primary.h"
+#include "worker/runtime/feed/fed_channel.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/feed/members.h"
+#include "worker/runtime/health/conditions.h"
+#include "worker/runtime/input/batch.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/input/input_queue.h"
+#include "worker/runtime/input/timekeeping.h"
+#include "worker/runtime/loading/fetch.h"
+#include "worker/runtime/loading/seen_topics.h"
+#include "worker/runtime/phases.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define POLL_MS 20u
 #define IDLE_POLL_MS 250u

@@ -3,8 +3,12 @@
  *
  * The sets are part of the state, so that a successor can continue a load. Only the primary reads them, and it logs
  * just the messages that pass. */
+#include "worker/runtime/loading/seen_topics.h"
+
 #include "common/base/mem.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define TOPICS_MAX (1u << 22) /* Further topics are not recorded, so their retained messages are applied. */
 

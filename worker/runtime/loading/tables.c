@@ -15,11 +15,24 @@
  *
  * A refresh is staged first: the whole result becomes part of the state before any row changes. A runner that takes
  * over therefore needs no database. It either has the old rows, or repeats the load from the staged result. */
+#include "worker/runtime/loading/tables.h"
+
 #include <inttypes.h>
 
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "worker/runtime/runtime.h"
+#include "common/engine/operators/tables.h"
+#include "worker/connectors/api/activity.h"
+#include "worker/replication/primary.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/input/batch.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/input/timekeeping.h"
+#include "worker/runtime/loading/fetch.h"
+#include "worker/runtime/loading/seen_topics.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define ATTEMPTS_MAX 3u
 #define RETRY_MS 250u

@@ -5,15 +5,22 @@
 
 #include <inttypes.h>
 
+#include "common/base/base64.h"
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/restricted.h"
-#include "common/json/value.h"
-#include "common/base/base64.h"
 #include "common/catalog/connector_type.h"
-#include "worker/runtime/runtime.h"
+#include "common/json/value.h"
+#include "worker/runtime/health/conditions.h"
+#include "worker/runtime/input/acks.h"
+#include "worker/runtime/input/cursor.h"
 #include "worker/runtime/inspect/tail.h"
 #include "worker/runtime/inspect/trace_delivery.h"
+#include "worker/runtime/output/output.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define SAMPLE_EVERY_MS 1000u
 #define SAMPLE_BYTES_MAX 256u
@@ -224,7 +231,7 @@ void runner_on_invalid_output(void *self, uint32_t connector, struct text topic,
 
 /* Publishes the channel's queued dead letters. channel_on_refused cannot do this, because it may run inside a publish
  * call. Only the primary sees a refusal, so a pipeline with a feed logs the dead letters before it settles the refused
- * outputs. A stateless pipeline relies on delaying the acknowledgements of the inputs. */
+ * outputs. A direct pipeline relies on delaying the acknowledgements of the inputs. */
 static void channel_send_dead_letters(struct channel *channel)
 {
     struct runner *runner = channel->runner;

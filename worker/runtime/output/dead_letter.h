@@ -1,4 +1,4 @@
-/* Formats dead letters, which describe an undecodable input or an undeliverable output. These functions do no I/O and
+/* Dead letters describe an undecodable input or an undeliverable output. The functions that format them do no I/O and
  * may run on any thread. */
 #pragma once
 
@@ -6,6 +6,7 @@
 
 #include "common/base/bytes.h"
 #include "common/base/text.h"
+#include "worker/runtime/runner.h"
 
 #define DEAD_LETTER_PAYLOAD_BYTES_MAX (64u << 10)
 
@@ -23,3 +24,18 @@ struct dead_letter { /* All pointers are borrowed. */
 void dead_letter_append(struct text_builder *out, const struct dead_letter *letter);
 /* Appends at most `bytes_max` bytes of `payload` as printable text in double quotes, for a log line. */
 void dead_letter_append_sample(struct text_builder *out, struct bytes payload, size_t bytes_max);
+
+/* ---- Only for the runtime, on the thread of the runner's feed ---- */
+
+/* Handles a rejected or late input. `connector` is the index of its source connector. */
+void runner_dead_letter(struct runner *runner, uint32_t connector, struct text topic,
+                        const struct pipeline_result *result, uint64_t now_ms);
+void channel_on_refused(void *self, const struct connection_publication *publication, const char *reason);
+void channel_on_undelivered(void *self, const struct connection_publication *publication);
+void channel_on_downgraded(void *self, struct text topic, const char *feature);
+/* Logs a refused output, with a rate limit. */
+void runner_log_refused(struct runner *runner, struct text connector, struct text topic, const char *reason);
+void runner_on_invalid_output(void *self, uint32_t connector, struct text topic, struct bytes payload,
+                              const char *cause);
+/* Publishes the dead letters that channel_on_refused queued. */
+void runner_send_dead_letters(struct runner *runner);

@@ -1,6 +1,16 @@
 /* Delays the effects of an input until that input is committed. */
+#include "worker/runtime/output/deferred.h"
+
 #include "worker/replication/journal.h"
-#include "worker/runtime/runtime.h"
+#include "worker/replication/primary.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/input/acks.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/output/send.h"
+#include "worker/runtime/report.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define DEFERRED_COUNT_MAX 20000u
 

@@ -1,13 +1,25 @@
 /* The data path from the engine to the sinks. Once buffers have grown, it makes no allocation, lock or system call per
  * event. */
+#include "worker/runtime/output/output.h"
+
 #include <unistd.h>
 
 #include "common/base/console.h"
 #include "common/base/log.h"
 #include "common/engine/store/key.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/health/counters.h"
+#include "worker/runtime/input/acks.h"
+#include "worker/runtime/input/cursor.h"
 #include "worker/runtime/inspect/tail.h"
 #include "worker/runtime/inspect/trace_delivery.h"
+#include "worker/runtime/output/dead_letter.h"
+#include "worker/runtime/output/deferred.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/output/send.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 /* ---- Outputs ---- */
 

@@ -3,9 +3,17 @@
  *
  * An output's number is its position in its queue, not counting discarded outputs. Exactly-once delivery relies on
  * it, so the numbers within the send window never change. */
+#include "worker/runtime/output/output_queue.h"
+
 #include "common/base/mem.h"
+#include "worker/buffer/queue.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/input/input_queue.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 #include "worker/runtime/state/release_0_3.h"
-#include "worker/runtime/runtime.h"
 
 /* ---- Serialized outputs ---- */
 

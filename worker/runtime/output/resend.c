@@ -3,9 +3,19 @@
  * A resend is appended to the sink's queue like any output. The engine's state corresponds to the end of that queue, so
  * the resend is in order with the transitions. It is logged in full, because a standby may order its keys differently.
  */
+#include "worker/runtime/output/resend.h"
+
 #include "common/catalog/connector_type.h"
 #include "common/engine/alarms.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/input/timekeeping.h"
+#include "worker/runtime/output/output.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/phases.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 /* A part of a round ends at either limit. Each call of the engine takes about a millisecond. */
 #define RESEND_CALLS_MAX 20u

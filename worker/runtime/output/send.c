@@ -1,10 +1,25 @@
 /* The primary's side of the output queues. It passes committed outputs to the sinks, logs their delivery and keeps the
  * queues within the pipeline's buffer. Only this file decides on discards, and the standby follows its records. */
+#include "worker/runtime/output/send.h"
+
 #include <errno.h>
 
 #include "common/base/topic.h"
-#include "worker/runtime/runtime.h"
+#include "worker/buffer/queue.h"
+#include "worker/connectors/api/outbox.h"
+#include "worker/replication/primary.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/health/conditions.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/input/input_queue.h"
 #include "worker/runtime/inspect/trace_delivery.h"
+#include "worker/runtime/output/dead_letter.h"
+#include "worker/runtime/output/deferred.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/phases.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 static bool serves_connector(const struct channel *channel, struct text name)
 {

@@ -1,8 +1,16 @@
 /* Keeps the positions that a sink's peer has confirmed in the pipeline's state. Only the connector interprets them. */
+#include "worker/runtime/output/sink_positions.h"
+
 #include <inttypes.h>
 
 #include "common/base/log.h"
-#include "worker/runtime/runtime.h"
+#include "worker/connectors/api/outbox.h"
+#include "worker/runtime/health/counters.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 bool channel_restore_positions(const struct channel *channel, uint64_t offset, struct bytes rest)
 {

@@ -1,11 +1,28 @@
 /* The lifecycle of a channel. Failed connection attempts are retried with exponential backoff and
  * jitter. After an established connection ends, the channel reconnects only when the control loop calls
  * runner_allow_reconnect. */
+#include "worker/runtime/sessions/channel.h"
+
 #include <inttypes.h>
 
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/feed/fed_channel.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/feed/takeover.h"
+#include "worker/runtime/health/brokers.h"
+#include "worker/runtime/health/drops.h"
+#include "worker/runtime/input/acks.h"
+#include "worker/runtime/input/listening.h"
+#include "worker/runtime/loading/retained.h"
+#include "worker/runtime/loading/tables.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/output/send.h"
+#include "worker/runtime/phases.h"
+#include "worker/runtime/report.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/circuit_breaker.h"
 
 #define CLOSE_TIMEOUT_MS 2000u
 /* An unresponsive name server or broker is reported after this time, before the attempt times out. */

@@ -5,7 +5,14 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
-#include "worker/runtime/runtime.h"
+#include "common/catalog/session_list.h"
+#include "worker/runtime/loading/seen_topics.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_build.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
+#include "worker/runtime/sessions/session_record.h"
 
 /* Returns the current channel with this session id, or NULL. Also returns NULL if the sources have several addresses.
  */

@@ -1,7 +1,8 @@
 /* Reads a session record whose description is an earlier program. Release 0.3 converted the programs that its
  * predecessor had stored to such records, and keeps them until their sessions are drained. */
 #include "common/base/mem.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/sessions/session_record.h"
 
 static struct connector_def read_connector(const struct json *connector, struct arena *arena)
 {

@@ -7,10 +7,15 @@
  *
  * The sinks let a later version drain their queues. Session ids and addresses are derived from the parameters, because
  * each worker resolves references on its own. */
+#include "worker/runtime/sessions/session_record.h"
+
 #include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/catalog/session_list.h"
 #include "worker/connectors/registry.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_build.h"
+#include "worker/runtime/sessions/channel.h"
 
 /* ---- Writing ---- */
 

@@ -6,7 +6,11 @@
 #include "common/engine/diagnose/inspect.h"
 #include "common/json/scan.h"
 #include "common/vpl/program/program_alarm.h"
-#include "worker/runtime/runtime.h"
+#include "worker/connectors/api/activity.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
 
 #define EVENT_BYTES_MAX (16u << 10) /* A larger event is not listed. */
 #define CALLS_PER_SLICE 4u /* Each call of the engine takes about a millisecond. */

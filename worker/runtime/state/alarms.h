@@ -1,4 +1,4 @@
-/* Lists the active alarms of a runner. */
+/* Lists, removes and restores the active alarms of a runner. */
 #pragma once
 
 #include "common/base/arena.h"
@@ -30,3 +30,14 @@ enum alarm_progress { ALARMS_YIELDED, ALARMS_LISTED, ALARMS_UNAVAILABLE };
 /* Works for a few milliseconds. `page` is valid only after ALARMS_LISTED. Data thread only. */
 enum alarm_progress alarm_listing_continue(struct alarm_listing *listing);
 void alarm_listing_free(struct alarm_listing *listing);
+
+/* ---- Only for the runtime, on the thread of the runner's feed ---- */
+
+bool runner_remove_alarm(struct runner *runner, uint64_t id, uint64_t now_ms); /* False if it is not active. */
+void runner_apply_alarm_removal(struct runner *runner, const struct input_record *record);
+/* Queues `removed` for the alarms that `next` does not continue. `next` is NULL if the state ends. */
+void runner_end_alarms(struct runner *runner, const struct runner *next, uint64_t now_ms);
+/* Applies an INPUT_CHECKPOINT record, and logs it if `must_log` is set. An invalid checkpoint has no effect. */
+MUST_CHECK int runner_restore_alarms(struct runner *runner, const struct input_record *record, bool must_log);
+/* Replaces only the engine's state with that of an INPUT_CHECKPOINT record. */
+MUST_CHECK int runner_rewind(struct runner *runner, const struct input_record *record);

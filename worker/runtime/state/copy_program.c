@@ -9,7 +9,12 @@
 #include "common/vpl/connectors.h"
 #include "common/vpl/syntax/secrets.h"
 #include "worker/connectors/registry.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_build.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define NO_STRING UINT32_MAX
 

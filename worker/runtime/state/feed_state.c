@@ -3,7 +3,13 @@
  * runner. */
 #include "common/base/clock.h"
 #include "common/base/mem.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/feed/edit.h"
+#include "worker/runtime/feed/feed.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/state/saved_alarms.h"
 #include "worker/runtime/state/snapshot.h"
 
 struct member_head {

@@ -2,8 +2,11 @@
 #include "worker/runtime/state/release_0_3.h"
 
 #include "common/base/clock.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/input/cursor.h"
+#include "worker/runtime/input/evaluate.h"
+#include "worker/runtime/runner.h"
 #include "worker/runtime/state/copy_program.h"
-#include "worker/runtime/runtime.h"
 #include "worker/runtime/state/snapshot.h"
 
 void release_0_3_add_member(struct runner *carrier, struct bytes program, bool keeps_state)

@@ -4,8 +4,12 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/vpl/program/program_key.h"
+#include "worker/connectors/api/activity.h"
 #include "worker/replication/standby.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 #include "worker/runtime/state/snapshot.h"
 
 /* ---- Setup ---- */

@@ -1,11 +1,20 @@
 /* Removes the alarms of a snapshot that the next program does not continue. Only the program that raised an alarm can
  * emit its `removed`, so the snapshot contains that program, and a temporary runner runs it. */
+#include "worker/runtime/state/saved_alarms.h"
+
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/engine/alarms.h"
+#include "worker/buffer/queue.h"
+#include "worker/connectors/api/activity.h"
 #include "worker/replication/standby.h"
+#include "worker/runtime/feed/feed.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
 #include "worker/runtime/state/copy_program.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/state/reshard.h"
 #include "worker/runtime/state/snapshot.h"
 
 static void log_failure(const struct runner *next, const char *cause)

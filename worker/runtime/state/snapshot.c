@@ -4,7 +4,18 @@
 #include "worker/runtime/state/snapshot.h"
 
 #include "common/base/clock.h"
-#include "worker/runtime/runtime.h"
+#include "worker/connectors/api/activity.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/input/evaluate.h"
+#include "worker/runtime/input/injection_keys.h"
+#include "worker/runtime/input/input_queue.h"
+#include "worker/runtime/loading/seen_topics.h"
+#include "worker/runtime/loading/tables.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/output/sink_positions.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 enum section_kind {
     SECTION_ENGINE = 0,

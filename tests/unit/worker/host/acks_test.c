@@ -1,6 +1,9 @@
 /* Tests when an input is acknowledged if its output uses the same connection. */
 #include "tests/unit/test.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/input/acks.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/runner_data.h"
+#include "worker/runtime/sessions/channel.h"
 
 static uint32_t acks;
 

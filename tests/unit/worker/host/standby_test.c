@@ -1,8 +1,13 @@
 /* Tests how a standby applies replicated records and buffers outputs. The tests in tests/api cover replication between
  * real workers. */
 #include "tests/unit/test.h"
+#include "worker/buffer/queue.h"
 #include "worker/replication/standby.h"
-#include "worker/runtime/runtime.h"
+#include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/output/deferred.h"
+#include "worker/runtime/output/output_queue.h"
+#include "worker/runtime/runner.h"
+#include "worker/runtime/sessions/channel.h"
 
 #define THREES "stream Threes = Ev.from(mq, topic: \"in\").window(3).aggregate(sum: sum(n)).to(mq, topic: \"out\")"
 #define PROGRAM "stream Twos = Ev.from(mq, topic: \"in\").window(2).aggregate(sum: sum(n)).to(mq, topic: \"out\")"

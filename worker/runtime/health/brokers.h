@@ -1,0 +1,7 @@
+/* What is known about the brokers of a runner. Data thread only. */
+#pragma once
+
+#include "worker/runtime/runner.h"
+
+uint32_t channel_probed_traits(const struct channel *channel); /* See common/catalog/broker_traits.h. */
+void brokers_check(const struct runner *runner); /* Part of the health check. */

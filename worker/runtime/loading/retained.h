@@ -1,0 +1,36 @@
+/* Passes retained messages to rules. A member's runner owns its struct retained_fetch, and a channel owns its struct
+ * own_retained. Data thread only. */
+#pragma once
+
+#include "worker/runtime/loading/seen_topics.h"
+#include "worker/runtime/runner.h"
+
+struct fetch;
+
+struct retained_fetch { /* The retained messages that a member requests for itself. */
+    struct fetch *fetch; /* NULL once all its messages are logged. */
+    bool is_first_batch; /* The engine waits until that batch is logged. */
+    bool has_reported; /* The error of the fetch has raised a condition. */
+    uint64_t after; /* The sequence number of the queued input that the first batch follows, or 0. */
+    struct bytes_buffer batch; /* The result of fetch_take that is being logged. */
+    size_t logged_bytes;
+    uint64_t log_at_ms; /* Loop time. */
+    uv_timer_t timer;
+};
+
+enum subscribe_cause { SUBSCRIBE_NEW_SESSION, SUBSCRIBE_RESUMED_SESSION, SUBSCRIBE_EDIT };
+
+struct own_retained { /* The retained messages that a channel's own subscription delivers. */
+    enum subscribe_cause cause;
+    struct topic_set topics; /* The topics of those that have arrived since the subscription. */
+    uint32_t silent_ms;
+};
+
+/* Fetches the retained messages of the filters that member.fetched lacks. With `is_first`, these messages precede the
+ * queued inputs. Also continues the work of an earlier runner. */
+void retained_start(struct runner *runner, bool is_first);
+void retained_stop(struct runner *runner, uv_close_cb on_closed); /* Cancels the fetch and closes its timer. */
+/* Call before a channel subscribes on a new connection, or after an edit of its filters. */
+void retained_on_subscribe(const struct channel *channel, enum subscribe_cause cause);
+/* True if the channel must skip this retained message of its own subscription. */
+bool retained_is_outdated(const struct channel *channel, const struct connection_message *message);
