@@ -471,6 +471,7 @@ coordinator:
           processing_time_us: integer
     errors: [group_not_found, group_paused, invalid_events, routing_failed]
     describe:
+      events: The events, in order.
       events_text: >-
         An alternative to `events`, with one event per line, such as `Oven { celsius: 95 }`. Comments and delays are
         ignored.
@@ -482,6 +483,7 @@ coordinator:
     responses: {200: {properties: {valid: boolean, diagnostics: {items: Diagnostic}}}}
     errors: [pipeline_not_found, invalid_spec]
     describe:
+      source: The VPL program.
       files: Table files, as in a spec. The default is the files of `against`.
       against: A deployed pipeline, as `GROUP/PIPELINE`. Its passwords replace `***` in the source.
     example:
@@ -519,11 +521,13 @@ coordinator:
         optional: [live, differences]
     errors: [pipeline_not_found, invalid_events, routing_failed]
     describe:
+      source: The VPL program.
       against: A deployed pipeline to compare with, as `GROUP/PIPELINE`. It also supplies the default `files`.
       events: >-
         1 to 200 messages. `live` requires the operator role, and samples up to 50 inputs of the first running replica
         of `against` for up to 4 s.
-      after, before: The results of `source` and of the deployed program.
+      after: The results of `source`.
+      before: The results of `against`.
       live: >-
         The sampled messages, which later trials can reuse. `too_long` counts the inputs that were skipped for their
         size.
@@ -719,6 +723,7 @@ coordinator:
     responses: {200: text/event-stream}
     errors: [group_not_found, pipeline_not_found, no_history, outside_history, not_ready]
     describe:
+      source: The VPL program.
       since: An RFC 3339 time, or an age such as `1h`.
   pipeline_export:
     summary: Export the state
@@ -1236,7 +1241,8 @@ schemas:
     optional: [diagnostics, pipeline, failures, used_by, migration_id, current_version, limit_bytes, retry_after_seconds]
     describe:
       error: The message. Control characters are escaped, so it is safe to print on a terminal.
-      diagnostics, pipeline: With `invalid_vpl`, the compiler's messages and the pipeline that they concern.
+      diagnostics: With `invalid_vpl`, the compiler's messages.
+      pipeline: With `invalid_vpl`, the pipeline that failed to compile.
       failures: With `check_failed`, the reason for each failing pipeline.
       used_by: With `connector_in_use`, the groups that use the connector.
       migration_id: With `move_in_progress`, the active migration.
@@ -1777,7 +1783,7 @@ schemas:
       group, pipeline: The affected replica. Null for the condition of a connector or a file.
       file: The path of a key file or of a [file of `perun run`](../conditions.md#files-of-perun-run).
       affected: The replicas that the condition of a connector may affect.
-      count, unit: The unacknowledged occurrences and their unit. They are 0 and null for an ongoing condition.
+      count: The unacknowledged occurrences, in `unit`. It is 0 for an ongoing condition.
       acknowledgeable: False for an ongoing condition.
       cause: Details of a recent occurrence, such as a topic or a sink's response.
       alert: The name of the alert and its runbook.
@@ -1811,7 +1817,10 @@ schemas:
 
   # Events
   Event: {properties: {event_type: {type: string, minLength: 1}, fields: [object, "null"]}, optional: [fields]}
-  FlatEvent: {properties: {event_type: string}, additionalProperties: true}
+  FlatEvent:
+    description: An output, with its fields next to `event_type`.
+    properties: {event_type: string}
+    additionalProperties: true
   InjectionResult:
     properties: {accepted: boolean, reason: string, output_events: {items: Event}}
     optional: [reason]
@@ -1922,7 +1931,8 @@ schemas:
       topic: The first 1 KiB.
       payload: The first 16 KiB of a message. Topic lists, refusals and traces have the first 400 bytes.
       bytes: The full size of the payload.
-      count, at: The number of live messages, and the arrival time of the last one.
+      count: The number of live messages.
+      at: The arrival time of the last live message.
   ConnectorSample:
     properties:
       <<: *connector_test
@@ -1997,7 +2007,8 @@ schemas:
       alarm, line: The name of the stream, and the line of its `.alarm`.
       key: Null if the stream has no key.
       state: "`clearing` lasts until `clear_for` has passed."
-      since, labels: The time of the raise, and the labels at that time.
+      since: The time of the raise.
+      labels: An object with the labels at that time.
       event_age_ms: The time since the last event.
       topic, event: >-
         The topic and the fields of that event, for the operator role. An event above 16 KiB appears as `"(too large to

@@ -3,6 +3,7 @@
 Each change keeps the exact rule in an `x-` keyword, from which tests/harness/contract.py restores it.
 """
 
+import copy
 import json
 import re
 
@@ -10,6 +11,7 @@ import openapi
 
 NULL = {"type": "null"}
 SCHEMAS = "#/components/schemas/"
+RESPONSE_SUFFIX = "Response"
 
 
 def children(node):
@@ -63,8 +65,35 @@ def remove_alternatives(node, schemas):
         for key in node.keys() - {"description"}:
             del node[key]
         node.update({**common, "x-any-of": alternatives})
+    elif "anyOf" in node and isinstance(values[0].get("type"), str):
+        # With `anyOf`, a generator can also make the other fields of this type nullable.
+        del node["anyOf"]
+        node.update({**values[0], "type": [values[0]["type"], "null"]})
+        for key in node.keys() & {"enum", "x-extensible-enum"}:
+            node[key] = [*node[key], None]
     for child in children(node):
         remove_alternatives(child, schemas)
+
+
+def rename_references(node, names):
+    if node.get("$ref", "").removeprefix(SCHEMAS) in names:
+        node["$ref"] += RESPONSE_SUFFIX
+    for child in children(node):
+        rename_references(child, names)
+
+
+def separate_responses(requests, responses, schemas):
+    """Gives the responses their own copy of each schema that requests use too. Returns all schemas of responses.
+
+    A request schema must not allow additional properties, or TypeScript clients also send each field in camel case."""
+    used = openapi.referenced_schemas(responses, schemas, set())
+    both = used & openapi.referenced_schemas(requests, schemas, set())
+    shared = sorted(name for name in both if "properties" in schemas[name])
+    schemas.update({name + RESPONSE_SUFFIX: copy.deepcopy(schemas[name]) for name in shared})
+    found = [*responses, *(schemas[name + RESPONSE_SUFFIX * (name in shared)] for name in used)]
+    for node in found:
+        rename_references(node, shared)
+    return found
 
 
 def body_schemas(bodies):
@@ -86,7 +115,7 @@ def served_document(daemon):
     responses = body_schemas(
         response for owner in [components, *operations] for response in owner["responses"].values()
     )
-    for node in [*responses, *(schemas[name] for name in openapi.referenced_schemas(responses, schemas, set()))]:
+    for node in separate_responses(requests, responses, schemas):
         make_extensible(node)
     for node in [*schemas.values(), *requests, *responses]:
         remove_alternatives(node, schemas)

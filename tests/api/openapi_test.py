@@ -80,6 +80,13 @@ def test_documents_suit_client_generators(cluster):
         assert list(generator_faults(api.get("/api/v1/openapi.json").json)) == []
 
 
+def test_a_request_schema_stays_closed_if_responses_use_it_too(cluster):
+    """TypeScript clients would otherwise also send each field in camel case, which the API rejects."""
+    schemas = cluster.api().get("/api/v1/openapi.json").json["components"]["schemas"]
+    for name in ("Event", "Spec", "SpecPipeline", "Route"):
+        assert [schemas[name + suffix]["additionalProperties"] for suffix in ("", "Response")] == [False, True]
+
+
 def test_examples_match_their_schemas():
     resolver = contract.contract("coordinator").resolver
     examples = [media for _, media in objects_in(resolver.referrer) if "example" in media]
