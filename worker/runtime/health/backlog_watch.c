@@ -36,22 +36,6 @@ struct candidate { /* A queue that may be a backlog. */
     struct backlog backlog;
 };
 
-const char *channel_sink_error(const struct channel *channel, const char **fix)
-{
-    const struct channel_health *health = &channel->data->health;
-    if (channel->data->connection == NULL) return NULL;
-    for (const struct channel_problem *p = health->problems; p != NULL; p = p->next) {
-        if (p->type != CONDITION_SINK_FAILING || p->cause == NULL) continue;
-        *fix = p->fix;
-        return p->cause;
-    }
-    /* The coordinators report a source that is down. */
-    if (health->error != NULL) return channel->has_inputs ? NULL : health->error;
-    if (health->throttled_checks < THROTTLED_CHECKS) return NULL;
-    *fix = THROTTLED_FIX;
-    return channel->data->connection->last_refusal.reason;
-}
-
 static struct extent extent_of(const struct queue *queue)
 {
     return (struct extent){queue->count, queue->removed, queue_record_bytes(queue), queue_oldest_ms(queue)};

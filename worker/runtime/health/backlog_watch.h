@@ -14,10 +14,6 @@ struct backlog_watch { /* Decides whether one queue is a backlog. */
     bool is_sustained; /* The backlog or the outage deserves a condition. */
 };
 
-#define THROTTLED_CHECKS 5u /* Consecutive health checks after which a throttled sink is reported. */
-#define THROTTLED_FIX "check the broker's log, and raise its rate limit or quota or publish fewer outputs"
-/* Returns why the channel's sink takes no outputs, or NULL. May set *fix. The channel owns both strings. */
-const char *channel_sink_error(const struct channel *channel, const char **fix);
 /* Returns the fix for an engine that is too slow, or NULL if the condition's default applies. */
 const char *runner_overload_fix(const struct runner *runner);
 bool backlogs_check(struct runner *runner); /* Part of a health check. Returns true if the buffer is full. */

@@ -34,6 +34,8 @@
 #define BEHIND_SAMPLES 9u /* Out of SUSTAINED_CHECKS. */
 #define CAUGHT_UP_SAMPLES 6u
 #define REFUSED_STREAK 3u
+#define THROTTLED_CHECKS 5u /* Consecutive health checks after which a throttled sink is reported. */
+#define THROTTLED_FIX "check the broker's log, and raise its rate limit or quota or publish fewer outputs"
 #define THROTTLED_MS 2000u /* A sink counts as throttled for this long after a temporary refusal. */
 #define LIMITING_SYNC_MS 10u /* A faster sync is not named as the reason for a full window. */
 #define FULL_WINDOW_MS (CHECK_MS / 2) /* Per check. */
@@ -132,6 +134,22 @@ static void count_throttling(const struct channel *channel)
     bool is_throttled =
         refusal->reason != NULL && uv_now(&channel->runner->thread->loop) - refusal->at_ms < THROTTLED_MS;
     health->throttled_checks = is_throttled ? health->throttled_checks + 1 : 0;
+}
+
+const char *channel_sink_error(const struct channel *channel, const char **fix)
+{
+    const struct channel_health *health = &channel->data->health;
+    if (channel->data->connection == NULL) return NULL;
+    for (const struct channel_problem *p = health->problems; p != NULL; p = p->next) {
+        if (p->type != CONDITION_SINK_FAILING || p->cause == NULL) continue;
+        *fix = p->fix;
+        return p->cause;
+    }
+    /* The coordinators report a source that is down. */
+    if (health->error != NULL) return channel->has_inputs ? NULL : health->error;
+    if (health->throttled_checks < THROTTLED_CHECKS) return NULL;
+    *fix = THROTTLED_FIX;
+    return channel->data->connection->last_refusal.reason;
 }
 
 /* Without queues, a sink that is slow holds up the inputs. */

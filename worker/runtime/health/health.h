@@ -5,23 +5,13 @@
 #include "common/engine/diagnose/silence_watch.h"
 #include "worker/connectors/api/problem.h"
 #include "worker/runtime/health/conditions.h"
+#include "worker/runtime/health/drops.h"
 #include "worker/runtime/runner.h"
 
 struct channel_problem { /* An ongoing condition that the connection has reported. */
     struct channel_problem *next;
     enum condition_type type;
     char *cause, *fix; /* Owned. The cause is NULL once the problem has ended. */
-};
-
-struct channel_drops { /* Decides whether the broker's drops can have affected a channel. See drops.c. */
-    uint64_t total, received; /* As of the last check. */
-    uint64_t previous_inputs; /* Between the last two checks. */
-    uint64_t busy_until_ms; /* Loop time until which drops are attributed to the channel. */
-    uint64_t undecided; /* Drops that wait for evidence of a full queue. */
-    uint32_t undecided_checks;
-    uint32_t ready_checks; /* Checks with a connection and a reading. It stops at a small limit. */
-    bool is_resumed; /* The broker had a session when the channel connected. */
-    bool lacked_reading; /* The channel was connected before the first reading arrived. */
 };
 
 struct channel_health {
@@ -75,6 +65,8 @@ void health_start(struct runner *runner); /* The timer must be open. */
 /* Reports the last losses, frees the data of the checks and closes the timer. The channels must be closed,
  * except for those that an edit passes on. */
 void health_stop(struct runner *runner, uv_close_cb on_closed);
+/* Returns why the channel's sink takes no outputs, or NULL. May set *fix. The channel owns both strings. */
+const char *channel_sink_error(const struct channel *channel, const char **fix);
 void channel_health_free(struct channel_health *health);
 void health_on_problem(void *self, const struct connection_problem *problem); /* See connection_events.on_problem. */
 void health_on_volatile_input(struct channel *channel, struct text topic);

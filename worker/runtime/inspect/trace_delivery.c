@@ -3,7 +3,7 @@
 
 #include "common/base/mem.h"
 #include "common/engine/diagnose/inspect.h"
-#include "worker/runtime/health/backlog_watch.h"
+#include "worker/runtime/health/health.h"
 #include "worker/runtime/inspect/preview.h"
 #include "worker/runtime/report.h"
 #include "worker/runtime/runner.h"
