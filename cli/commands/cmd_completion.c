@@ -35,6 +35,8 @@ static const char functions[] =
     "    [[ $word != -* ]] || choices=$(perun \"$command\" $second --help 2>/dev/null | grep -oE -- '^  --[a-z-]+')\n"
     "    if [ -n \"$choices\" ]; then COMPREPLY=($(compgen -W \"$choices\" -- \"$word\")); else COMPREPLY=($(compgen "
     "-f -- \"$word\")); fi\n"
+    "    [[ $COMP_CWORD:$command != 2:simulate ]] || COMPREPLY+=($(compgen -W \"$(_perun_names pipelines)\" -- "
+    "\"$word\"))\n"
     "}\n"
     "complete -o filenames -F _perun perun\n";
 

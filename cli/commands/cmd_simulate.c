@@ -17,6 +17,7 @@
 static const struct option option_rows[] = {
 #define X(field, names, kind, fallback, help) OPTION_ROW(struct simulate_options, field, names, kind, fallback, help)
 #include "cli/commands/simulate_options.def"
+#define SERVER_HELP "coordinator URLs for connector definitions or a deployed pipeline, which also uses PERUN_SERVER"
 #include "cli/local/known_connectors.def"
 #undef X
 };
@@ -146,6 +147,12 @@ static int simulate_pipeline(const struct simulate_options *options, struct clie
                                   : simulate_current_state(*options, client, &name);
 }
 
+/* True for a name with an extension or with several folders, which is probably a mistyped program file. */
+static bool resembles_path(const char *name)
+{
+    return strchr(name, '.') != NULL || strchr(name, '/') != strrchr(name, '/');
+}
+
 /* With --since, the arguments are a program file and a pipeline, in any order. One of them may be missing. */
 static int simulate_deployed(const struct simulate_options *options)
 {
@@ -159,8 +166,8 @@ static int simulate_deployed(const struct simulate_options *options)
     int exit_code = client_open(&client, &connection);
     if (exit_code != EXIT_OK) return exit_code;
     exit_code = simulate_pipeline(options, &client, name, is_file_first ? options->program : options->events);
-    if (exit_code == EXIT_NO_COORDINATOR && options->since == NULL)
-        fprintf(stderr, "perun simulate: %s is not a file, so it must be the name of a deployed pipeline\n", name);
+    if (options->since == NULL && (exit_code == EXIT_NO_COORDINATOR || (exit_code != EXIT_OK && resembles_path(name))))
+        fprintf(stderr, "perun simulate: %s is not a file, so it was read as the name of a deployed pipeline\n", name);
     (void)client_close(&client, exit_code); /* Neither the history nor the state depends on a leader. */
     return exit_code;
 }

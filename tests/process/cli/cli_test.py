@@ -146,6 +146,8 @@ def test_simulate_uses_the_state_of_a_running_pipeline_without_changing_it(singl
     assert perun(single, "simulate", "why/p", "-", "--state", "saved.json", stdin=pretty).returncode == 2
     assert "why/p is not a file" in perun(None, "simulate", "why/p", "-", stdin=pretty).stderr
     assert perun(single, "simulate", "why/absent", "-", stdin="").returncode == 1
+    for mistyped in ("rule.vlp", "why/p.vlp", "site/hall/rule"):
+        assert f"{mistyped} is not a file" in perun(single, "simulate", mistyped, "-", stdin="").stderr
     assert perun(single, "delete", "group", "why").returncode == 0
 
 
@@ -609,6 +611,8 @@ def test_help_version_and_completion(single):
         ("perun describe worker w", "w1"),
         ("perun history fil", "filters"),
         ("perun trace filters/", "filters/p0 filters/p1 filters/p2 filters/p3"),
+        ("perun simulate filters/p2", "filters/p2"),
+        ("perun simulate /dev/nul", "/dev/null"),
         ("perun backup save --for", "--force"),
         ("perun describe pipeline filters/p1", "filters/p1"),
     ):
