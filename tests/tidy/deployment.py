@@ -41,6 +41,9 @@ def check_dockerfile(root, find):
     named = set(re.findall(r"add_subdirectory\((\w+)\)", (root / "CMakeLists.txt").read_text()))
     for folder in sorted((needed | named) - {"tests"} - {line[1:] for line in ignore if line.startswith("!")}):
         find(".dockerignore", 1, f"the folder {folder} has sources but is excluded from the build context")
+    for document in root.glob("docs/**/*.openapi.json"):
+        if not any(document.match(line[1:]) for line in ignore if line.startswith("!")):
+            find(".dockerignore", 1, f"the binary embeds {document.name}, which is excluded from the build context")
 
 
 def check_packages(root, find):
