@@ -190,6 +190,9 @@ class Reference:
             if content:
                 named, blocks = self.body(label, content)
                 items, details = items + named, details + blocks
+        successes = sorted(status for status in operation["responses"] if status.startswith("2"))
+        if successes not in ([], ["200"]):
+            items.append(f"- Status: {' or '.join(successes)}")
         if errors_of(operation):
             items.append(f"- Errors: {errors_of(operation)}")
         return [

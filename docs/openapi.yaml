@@ -232,7 +232,7 @@ parameters:
   # Request headers
   idempotency-key:
     schema: {pattern: "^[A-Za-z0-9._-]{1,128}$"}
-    description: Makes the request [safe to retry](README.md#idempotent-retries).
+    description: Up to 128 letters, digits and `._-` that make the request [safe to retry](README.md#idempotent-retries).
   if-match:
     schema: {pattern: '^("[0-9]+"|\*)$'}
     description: Expected version of the group, in quotes as in the `etag` header.
@@ -244,7 +244,7 @@ parameters:
     description: Resume the stream after this index. Equivalent to `since`.
   x-perun-passphrase:
     schema: {type: string, minLength: 8}
-    description: Include secrets and encrypt the backup with this passphrase.
+    description: Include secrets and encrypt the backup with this passphrase of at least 8 characters.
 
 coordinator:
   health:
@@ -1458,8 +1458,8 @@ schemas:
         reading.
       history: >-
         The maximum age of the processed inputs on a worker's disk, or `off`. The default is `24h`, but `buffer`
-        [limits the history too](../../operations/sizing.md#disk-space-for-history). Setting a duration gives a direct
-        pipeline a feed.
+        [limits the history too](../../operations/sizing.md#disk-space-for-history), by default to about 84 minutes at
+        1,000 events/s. Setting a duration gives a direct pipeline a feed.
       feed: >-
         `none` keeps the pipeline [direct](../groups.md#direct-pipelines-and-feeds). Any other name selects a [shared
         feed](../groups.md#shared-feeds).
@@ -1919,8 +1919,8 @@ schemas:
     describe:
       broker: >-
         The result of the probe, which does not affect `ok`. `problem` explains why it is not `verified`. `traits` has
-        the findings, which are stored if the saved connector has the same broker. `limits` has those that the broker
-        announces.
+        the findings, which are stored if the saved connector has the same broker. `limits` has those of `qos`,
+        `retain`, `receive_maximum`, `packet_bytes`, `keepalive` and `session_expiry` that the broker announces.
   SampledTopic:
     properties:
       <<: &preview {topic: string, payload: string, encoding: {enum: [utf8, base64]}, bytes: integer, truncated: boolean}
