@@ -540,3 +540,10 @@ bool backup_discard_parts(uv_loop_t *loop, const struct control *control, const 
         on_discarded(&job->work, 0);
     return true;
 }
+
+bool coordinator_has_restored_state(const char *data_dir)
+{
+    OWNED(text_builder) path = {0};
+    text_append_format(&path, "%s/" BACKUP_PARTS_DIRECTORY, data_dir);
+    return access(text_builder_cstr(&path), F_OK) == 0;
+}

@@ -99,14 +99,14 @@ static int handle_join_response(struct node_config *config, const char *member,
 static int join_with_retries(struct net_loop *loop, struct node_config *config, struct text_builder *why)
 {
     const struct option_list *members = &config->options->join;
-    for (size_t i = 0, attempts = 0;; i = (i + 1) % members->count, attempts++) {
+    for (size_t i = 0;; i = (i + 1) % members->count) {
         struct join_response join_response = {0};
         request_join(loop, config, members->items[i], &join_response);
         int rc = handle_join_response(config, members->items[i], &join_response, why);
-        if (rc == ERR_BUSY && config->is_joining && attempts % 20 == 0)
-            log_event(EVENT_JOIN_WAITING, "url=%s status=%u cause=%s", log_quote(members->items[i]),
-                      join_response.status,
-                      log_quote(join_response.error_detail == NULL ? "-" : join_response.error_detail));
+        if (rc == ERR_BUSY && config->is_joining)
+            log_once(EVENT_JOIN_WAITING, "url=%s status=%u cause=%s", log_quote(members->items[i]),
+                     join_response.status,
+                     log_quote(join_response.error_detail == NULL ? "-" : join_response.error_detail));
         text_builder_free(&join_response.body);
         if (rc != ERR_BUSY) return rc;
         /* An initial member must start even if no cluster responds, because the cluster may not exist yet. */

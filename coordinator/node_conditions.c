@@ -5,7 +5,8 @@
 #include "coordinator/api/file_conditions.h"
 #include "coordinator/node_internal.h"
 
-#define EXPIRY_WARNING_MS (30 * CLOCK_DAY_MS)
+#define EXPIRY_NOTICE_MS (30 * CLOCK_DAY_MS)
+#define EXPIRY_WARNING_MS (7 * CLOCK_DAY_MS)
 
 /* Adds the condition unless `cause` is empty, and logs it when it appears. `cause` must be NUL-terminated. */
 static void put_condition(struct node *node, struct json_writer *w, enum condition_type type, struct text cause,
@@ -20,7 +21,8 @@ static void put_condition(struct node *node, struct json_writer *w, enum conditi
     if (*since_ms == 0 && is_move)
         log_event(EVENT_DIRECTORY_MOVED, "cause=%s", log_quote(cause.data));
     else if (*since_ms == 0 && type != CONDITION_KEYS_NEED_ATTENTION)
-        log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote(cause.data));
+        log_event_at(condition_def(type).severity == SEVERITY_INFO ? LOG_INFO : LOG_WARN, EVENT_CONFIG_WARNING,
+                     "cause=%s", log_quote(cause.data));
     if (*since_ms == 0) *since_ms = clock_wall_ms();
     if (node_has_other_coordinators(node)) text_append_format(&text, "coordinator %u: ", node->config.id);
     text_append(&text, cause);
@@ -32,17 +34,15 @@ static void put_condition(struct node *node, struct json_writer *w, enum conditi
     json_end_object(w);
 }
 
-/* Lists the keys that will expire before those that have, because the text may be truncated. */
-static void append_expiring(const struct auth_keys *keys, bool is_expired, struct text_builder *out)
+/* Lists the keys that expire after `from_ms`, and no later than `to_ms`. */
+static void append_expiring(const struct auth_keys *keys, uint64_t from_ms, uint64_t to_ms, struct text_builder *out)
 {
     for (const struct api_key *key = keys->items; key < keys->items + keys->count; key++) {
         char at[CLOCK_RFC3339_BYTES];
-        if (key->expires_ms == 0 || key->expires_ms > clock_wall_ms() + EXPIRY_WARNING_MS ||
-            api_key_is_expired(key) != is_expired)
-            continue;
+        if (key->expires_ms <= from_ms || key->expires_ms > to_ms) continue;
         clock_format_rfc3339((int64_t)key->expires_ms, at);
         text_append_format(out, "%skey '%s' %s at %s", out->length == 0 ? "" : ", ", key->name,
-                           is_expired ? "expired" : "expires", at);
+                           api_key_is_expired(key) ? "expired" : "expires", at);
     }
 }
 
@@ -60,18 +60,22 @@ static const char *restart_problem(struct node *node)
 void node_conditions_update(struct node *node)
 {
     struct node_conditions *c = &node->conditions;
-    OWNED(text_builder) expiring = {0}, move = {0};
+    OWNED(text_builder) expiring = {0}, expired = {0}, move = {0};
+    uint64_t now_ms = clock_wall_ms();
     const char *problem = node->config.options->api_keys == NULL ? NULL : restart_problem(node);
     if (directory_watch_is_moved(&node->data_dir))
         directory_watch_describe(&node->data_dir, &move);
     else if (c->moved_since_ms != 0)
         log_event(EVENT_DIRECTORY_RETURNED, "directory=%s", log_quote(node->data_dir.path));
     struct json_writer w = json_writer_of(&node->backend.own_conditions);
-    append_expiring(&node->backend.keys, false, &expiring);
-    append_expiring(&node->backend.keys, true, &expiring);
+    append_expiring(&node->backend.keys, now_ms + EXPIRY_WARNING_MS, now_ms + EXPIRY_NOTICE_MS, &expiring);
+    /* The keys that have expired come last, because the text may be truncated. */
+    append_expiring(&node->backend.keys, now_ms, now_ms + EXPIRY_WARNING_MS, &expired);
+    append_expiring(&node->backend.keys, 0, now_ms, &expired);
     text_builder_clear(w.out);
     json_begin_array(&w);
     put_condition(node, &w, CONDITION_KEYS_NEED_ATTENTION, text_builder_view(&node->keys.error), &c->error_since_ms);
+    put_condition(node, &w, CONDITION_KEYS_EXPIRED, text_builder_view(&expired), &c->expired_since_ms);
     put_condition(node, &w, CONDITION_KEYS_EXPIRING, text_builder_view(&expiring), &c->expiring_since_ms);
     put_condition(node, &w, CONDITION_KEYS_CHANGE_SECRET, text_of(problem), &c->changed_since_ms);
     put_condition(node, &w, CONDITION_DIRECTORY_MOVED, text_builder_view(&move), &c->moved_since_ms);

@@ -33,8 +33,7 @@ def alert_rule(c):
     is_failing, is_counted = c.severity == "FAILING", any(cause.kind != "ONGOING" for cause in causes_of(c))
     labels, subject = "group, pipeline", "{{ $labels.group }}/{{ $labels.pipeline }}"
     if c.name == "broker_drops":
-        labels += ", connector"
-        subject = "{{ if $labels.connector }}connector {{ $labels.connector }}{{ else }}" + subject + "{{ end }}"
+        labels, subject = "connector", "connector {{ $labels.connector }}"
     if c.name == "update_blocked":  # Ordinary updates raise it briefly.
         is_counted = False
     if c.name in ("file_not_applied", "keys_need_attention"):

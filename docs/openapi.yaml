@@ -862,6 +862,10 @@ coordinator:
           term: integer
           quorum: integer
           failures_tolerated: integer
+          one_machine: boolean
+        optional: [one_machine]
+        describe:
+          one_machine: The cluster has at most one coordinator and one worker, counting those that are down.
   member_get:
     summary: Get a coordinator
     tag: cluster
@@ -1235,10 +1239,12 @@ schemas:
       failures: *failures
       used_by: {items: string}
       migration_id: [string, "null"]
+      lacks_secrets: boolean
       current_version: [integer, "null"]
       limit_bytes: integer
       retry_after_seconds: integer
-    optional: [diagnostics, pipeline, failures, used_by, migration_id, current_version, limit_bytes, retry_after_seconds]
+    optional: [diagnostics, pipeline, failures, used_by, migration_id, lacks_secrets, current_version, limit_bytes,
+      retry_after_seconds]
     describe:
       error: The message. Control characters are escaped, so it is safe to print on a terminal.
       diagnostics: With `invalid_vpl`, the compiler's messages.
@@ -1246,6 +1252,7 @@ schemas:
       failures: With `check_failed`, the reason for each failing pipeline.
       used_by: With `connector_in_use`, the groups that use the connector.
       migration_id: With `move_in_progress`, the active migration.
+      lacks_secrets: With `connector_exists`, the connector was restored from a backup that omits its secrets.
       current_version: With `version_mismatch`.
       limit_bytes: With `body_too_large`.
       retry_after_seconds: With `rate_limited`.
@@ -1802,6 +1809,7 @@ schemas:
     properties:
       id: string
       pipeline_name: string
+      members: {items: string}
       group_id: string
       group_name: string
       source_worker: [string, "null"]
@@ -1812,8 +1820,10 @@ schemas:
       epoch: integer
       created_at: Time
       finished_at: [Time, "null"]
+    optional: [members]
     describe:
       status: "Advances to `completed`, skipping unnecessary steps, or becomes `failed: MESSAGE`."
+      members: The pipelines of a shared feed, which move together with `pipeline_name`.
 
   # Events
   Event: {properties: {event_type: {type: string, minLength: 1}, fields: [object, "null"]}, optional: [fields]}

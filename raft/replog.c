@@ -352,7 +352,7 @@ static struct replog *replog_new(uv_loop_t *loop, const struct replog_options *o
 static void on_refused(void *self, raft_id peer, const char *why)
 {
     (void)self;
-    log_event(EVENT_PEER_REJECTED, "peer=%u cause=%s", transport_number(peer), log_quote(why));
+    log_once(EVENT_PEER_REJECTED, "peer=%u cause=%s", transport_number(peer), log_quote(why));
 }
 
 /* Transfers leadership when the disk is full or failing, while the active segment still has space. */

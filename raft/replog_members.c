@@ -135,7 +135,7 @@ enum replog_startup_action replog_members_startup_action(struct replog *log, uin
     if (missing == 0) return now_ms - log->all_blank_ms < REPLOG_BOOTSTRAP_DELAY_MS ? REPLOG_WAIT : REPLOG_BOOTSTRAP;
     if (now_ms - log->waiting_since_ms < REPLOG_WAITING_MS) return REPLOG_WAIT;
     log->waiting_since_ms = now_ms;
-    log_event(EVENT_BOOTSTRAP_WAITING, "peer=%u address=%s", missing, log_quote(log->wanted[missing].address));
+    log_once(EVENT_BOOTSTRAP_WAITING, "peer=%u address=%s", missing, log_quote(log->wanted[missing].address));
     return REPLOG_WAIT;
 }
 

@@ -27,8 +27,9 @@ struct pending { /* State of a request in flight. */
 static const char *validate_options(const struct client_options *options)
 {
     struct url url;
-    if (strcmp(options->output, "table") != 0 && strcmp(options->output, "json") != 0)
-        return "--output must be table or json";
+    if (strcmp(options->output, "table") != 0 && strcmp(options->output, "wide") != 0 &&
+        strcmp(options->output, "json") != 0)
+        return "--output must be table, wide or json";
     if (!(options->timeout > 0 && options->timeout <= SECONDS_MAX))
         return "--timeout must be greater than 0 and at most 24h";
     if (options->wait > SECONDS_MAX) return "--wait must be at most 24h";
@@ -413,10 +414,33 @@ void client_print_pipeline_errors(const char *name, const struct client_response
     }
 }
 
+static bool has_condition(const struct json *pipeline, const char *type)
+{
+    for (const struct json *c = json_first(json_get(pipeline, "conditions")); c != NULL; c = json_next(c))
+        if (strcmp(json_text_or(c, "type", ""), type) == 0) return true;
+    return false;
+}
+
+bool client_is_restoring(const struct json *group)
+{
+    bool is_restoring = false;
+    for (const struct json *p = json_first(json_get(group, "placements")); p != NULL; p = json_next(p)) {
+        if (strcmp(json_text_or(p, "health", ""), "failing") == 0) return false;
+        is_restoring |= has_condition(p, "restoring");
+    }
+    return is_restoring;
+}
+
 int client_group_exit_code(const char *name, const struct client_response *response)
 {
     const char *status = json_text_or(response->json, "status", "");
     if (strcmp(status, "running") == 0 || strcmp(status, "paused") == 0) return EXIT_OK;
+    if (client_is_restoring(response->json)) {
+        fprintf(stderr,
+                "group %s starts once the newest copy of its state is known, which takes a moment after a restore\n",
+                name);
+        return EXIT_OK;
+    }
     client_print_pipeline_errors(name, response);
     return strcmp(status, "deploying") == 0 ? EXIT_TIMEOUT : EXIT_FAILED;
 }
@@ -506,4 +530,18 @@ void client_append_pipeline(struct text_builder *path, const char *group, const 
     client_append_segment(path, group);
     text_append_char(path, '/');
     client_append_segment(path, pipeline);
+}
+
+bool client_is_brief_for(const struct client *client, const struct json *members)
+{
+    return strcmp(client->options->output, "table") == 0 && json_bool_or(members, "one_machine", false);
+}
+
+int client_find_is_brief(struct client *client, bool *is_brief)
+{
+    OWNED(client_response) members = {0};
+    int exit_code =
+        client_is_json_output(client) ? EXIT_OK : client_call_checked(client, HTTP_GET, "/members", NULL, &members);
+    *is_brief = client_is_brief_for(client, members.json);
+    return exit_code;
 }

@@ -89,7 +89,10 @@ bool client_is_rolling(const struct json *group); /* True while an update of the
  * request, or zeroed. Each poll replaces it with the current state of the group. */
 int client_wait_for_group(struct client *client, const char *name, struct client_response *response);
 #define CLIENT_NO_REASON "no reason reported yet; check 'perun get pipelines'"
-/* Returns EXIT_OK if the group in `response` is running or paused. Otherwise prints the pipelines that are not. */
+/* True if pipelines of the group wait for their state after a restore, and none is failing. */
+bool client_is_restoring(const struct json *group);
+/* Returns EXIT_OK if the group in `response` is running, paused or being restored. Otherwise prints the pipelines that
+ * are not. */
 int client_group_exit_code(const char *name, const struct client_response *response);
 /* Prints each pipeline of the group that is not running or reports an error. */
 void client_print_pipeline_errors(const char *name, const struct client_response *response);
@@ -143,3 +146,7 @@ struct client_command {
 /* Parses the flags into *options, which must be zeroed, and calls command->execute with an open client. Frees the
  * client and the options, and returns the exit code. */
 int client_run(const struct client_command *command, void *options, int argc, char **argv);
+/* A brief view omits epochs, terms, placement and failover. The default output is brief on one machine. `members` is
+ * the response to GET /members, which client_find_is_brief requests itself. It returns an exit code. */
+bool client_is_brief_for(const struct client *client, const struct json *members);
+int client_find_is_brief(struct client *client, bool *is_brief);

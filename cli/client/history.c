@@ -5,6 +5,8 @@
 
 #include "common/base/limits.h"
 
+#define MOVED_NAMES_MAX 3u
+
 static void append_query(struct text_builder *path, uint64_t since, uint64_t last, const char *subject)
 {
     text_append_format(path, "/events?since=%" PRIu64, since);
@@ -42,14 +44,45 @@ static bool is_migration(const struct json *event)
            json_get(detail, "pipeline") != NULL;
 }
 
+void history_append_moved(struct text_builder *out, const struct json *migration)
+{
+    const char *group = json_text_or(migration, "group", json_text_or(migration, "group_name", ""));
+    const struct json *members = json_get(migration, "members"), *member = json_first(members);
+    struct text name;
+    if (member == NULL)
+        text_append_format(out, "%s/%s", group,
+                           json_text_or(migration, "pipeline", json_text_or(migration, "pipeline_name", "")));
+    for (uint32_t i = 0; i < MOVED_NAMES_MAX && json_as_text(member, &name) == 0; i++, member = json_next(member))
+        text_append_format(out, "%s%s/%.*s", i == 0 ? "" : ", ", group, TEXT_ARGS(name));
+    if (member != NULL) text_append_format(out, " and %u more", json_count(members) - MOVED_NAMES_MAX);
+}
+
+bool history_is_shown(const struct json *event, bool is_brief)
+{
+    static const char *const kinds[] = {"placement_assigned", "leader_changed", "member_added", "worker_unhealthy"};
+    const struct json *detail = json_get(event, "detail");
+    const char *source = json_text_or(detail, "source_worker", "");
+    for (size_t i = 0; is_brief && i < ARRAY_COUNT(kinds); i++)
+        if (strcmp(json_text_or(event, "kind", ""), kinds[i]) == 0) return false;
+    bool stays = source[0] == '\0' || strcmp(source, json_text_or(detail, "target_worker", "")) == 0;
+    return !(is_brief && is_migration(event) && stays);
+}
+
+void history_append_kind(struct text_builder *out, const struct json *event, bool is_brief)
+{
+    const char *kind = json_text_or(event, "kind", "");
+    bool is_renamed = is_brief && text_starts_with(text_of(kind), "placement_");
+    text_append_format(out, "%s%s", is_renamed ? "pipeline" : "", is_renamed ? strchr(kind, '_') : kind);
+}
+
 void history_append_subject(struct text_builder *out, const struct json *event)
 {
     const struct json *subject = json_get(event, "subject"), *detail = json_get(event, "detail");
+    text_append_format(out, "%s ", is_migration(event) ? "pipeline" : json_text_or(subject, "type", ""));
     if (is_migration(event))
-        text_append_format(out, "pipeline %s/%s", json_text_or(detail, "group", ""),
-                           json_text_or(detail, "pipeline", ""));
+        history_append_moved(out, detail);
     else
-        text_append_format(out, "%s %s", json_text_or(subject, "type", ""), json_text_or(subject, "id", ""));
+        text_append_cstr(out, json_text_or(subject, "id", ""));
 }
 
 void history_append_reason(struct text_builder *out, const struct json *event)

@@ -13,3 +13,9 @@ int history_each(struct client *client, uint64_t *since, uint64_t last, const ch
 void history_append_subject(struct text_builder *out, const struct json *event);
 /* Appends the reason for an event, if it has one. For a migration, also appends the source and target workers. */
 void history_append_reason(struct text_builder *out, const struct json *event);
+/* Appends the pipelines of a migration object, or of the detail of a migration event. */
+void history_append_moved(struct text_builder *out, const struct json *migration);
+/* A brief view (client.h) omits the routine elections and placements of one machine, and shows the kinds `placement_*`
+ * as `pipeline_*`. */
+bool history_is_shown(const struct json *event, bool is_brief);
+void history_append_kind(struct text_builder *out, const struct json *event, bool is_brief);

@@ -1,6 +1,7 @@
 /* Polls migrations until they finish. */
 #include "cli/client/migrations.h"
 
+#include "cli/client/history.h"
 #include "common/base/clock.h"
 
 #define POLL_MS 100u
@@ -10,7 +11,7 @@
  * migration failed. */
 static int poll_migration(struct client *client, const char *id, bool *is_finished)
 {
-    OWNED(text_builder) path = {0};
+    OWNED(text_builder) path = {0}, pipelines = {0};
     OWNED(client_response) response = {0};
     text_append_format(&path, "/migrations/%s", id);
     int exit_code = client_call_checked(client, HTTP_GET, text_builder_cstr(&path), NULL, &response);
@@ -18,11 +19,12 @@ static int poll_migration(struct client *client, const char *id, bool *is_finish
     const char *status = json_text_or(response.json, "status", "");
     bool has_failed = strncmp(status, "failed", 6) == 0;
     *is_finished = has_failed || strcmp(status, "completed") == 0;
+    history_append_moved(&pipelines, response.json);
     if (*is_finished)
-        fprintf(client_is_json_output(client) ? stderr : stdout, "%s/%s: %s -> %s %s in %llu ms\n",
-                json_text_or(response.json, "group_name", ""), json_text_or(response.json, "pipeline_name", ""),
-                json_text_or(response.json, "source_worker", ""), json_text_or(response.json, "target_worker", ""),
-                status, (unsigned long long)json_u64_or(response.json, "elapsed_ms", 0));
+        fprintf(client_is_json_output(client) ? stderr : stdout, "%s: %s -> %s %s in %llu ms\n",
+                text_builder_cstr(&pipelines), json_text_or(response.json, "source_worker", ""),
+                json_text_or(response.json, "target_worker", ""), status,
+                (unsigned long long)json_u64_or(response.json, "elapsed_ms", 0));
     return has_failed ? EXIT_FAILED : EXIT_OK;
 }
 

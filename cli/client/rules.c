@@ -348,6 +348,7 @@ static int compare_connector(struct client *client, const struct spec_item *item
     exit_code = client_call(client, HTTP_POST, "/connectors?dry_run=true", item->body, &plan);
     part->deployed_hash = bytes_hash(BYTES_HASH_SEED, stored.body, stored.length);
     part->is_deployed = plan.status == 200;
+    part->lacks_secrets = json_bool_or(plan.json, "lacks_secrets", false);
     return exit_code != EXIT_OK || plan.status == 409 || client_is_invalid(&plan) ? exit_code : client_exit_code(&plan);
 }
 

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "cli/client/table_files.h"
+#include "cli/client/warnings.h"
 #include "cli/core/input.h"
 #include "cli/core/variables.h"
 #include "cli/core/yaml.h"
@@ -292,6 +293,16 @@ static const char *source_path(const struct spec_item *item, const char *pipelin
     return is_sent ? source_map_locate(&part->map, line) : NULL;
 }
 
+/* Distinguishes equal warnings in one program without using their lines. */
+static unsigned count_earlier_copies(const struct json *diagnostics, const struct json *d)
+{
+    unsigned count = 0;
+    for (const struct json *other = json_first(diagnostics); other != d; other = json_next(other))
+        count += strcmp(json_text_or(other, "message", ""), json_text_or(d, "message", "")) == 0 &&
+                 strcmp(json_text_or(other, "pipeline", ""), json_text_or(d, "pipeline", "")) == 0;
+    return count;
+}
+
 void spec_item_print_diagnostics(const struct spec_item *item, const struct json *diagnostics, const char *pipeline)
 {
     for (const struct json *d = json_first(diagnostics); d != NULL; d = json_next(d)) {
@@ -301,6 +312,10 @@ void spec_item_print_diagnostics(const struct spec_item *item, const struct json
         bool is_error = strcmp(json_text_or(d, "severity", ""), "error") == 0;
         /* The warnings of a rule's neighbours do not concern the user's files. */
         if (path == NULL && !is_error && item->spec == NULL && item->has_rules) continue;
+        if (!is_error && !warnings_is_new("%s %s %s %u", path != NULL ? path : item->name,
+                                          path != NULL || pipeline_name == NULL ? "" : pipeline_name,
+                                          json_text_or(d, "message", ""), count_earlier_copies(diagnostics, d)))
+            continue;
         if (path != NULL)
             fprintf(stderr, "%s:%u:%u: ", path, line, column);
         else if (pipeline_name != NULL)
@@ -315,6 +330,7 @@ void spec_item_print_diagnostics(const struct spec_item *item, const struct json
 void spec_item_warn_of_loss(const struct spec_item *item, const struct json *connector)
 {
     if (strcmp(json_text_or(json_get(connector, "params"), "client", ""), "paho") != 0) return;
+    if (!warnings_is_new("W036 %s", item->name)) return;
     fflush(stdout);
     fprintf(stderr,
             "%s: connector %s: warning W036: with `client: \"paho\"`, pipelines that read from this connector "

@@ -6,6 +6,7 @@
 #include "cli/client/diff.h"
 #include "cli/client/folders.h"
 #include "cli/client/rules.h"
+#include "cli/client/warnings.h"
 #include "cli/commands/apply.h"
 
 #define NO_FILES "expected a folder, a .vpl rule, a JSON or YAML spec file, or - for a spec on standard input"
@@ -482,7 +483,8 @@ static int check_pruning(struct client *client, struct spec_items *items, bool e
 static void print_kept_orphans(const struct spec_item *item)
 {
     PARTS_EACH (part, &item->parts)
-        if (part->kind == PART_ORPHAN && part->status == PART_SKIPPED)
+        if (part->kind == PART_ORPHAN && part->status == PART_SKIPPED &&
+            warnings_is_new("orphan %s/%s", item->name, part->name))
             fprintf(stderr, "perun: pipeline %s/%s has no rule in %s and is kept; %s\n", item->name, part->name,
                     item->path, part->error != NULL ? part->error : "pass --prune to 'perun apply' to delete it");
 }

@@ -126,7 +126,7 @@ static void print_summary(const struct json *summary)
     print_exposed(summary);
     if (json_count(json_get(summary, "missing")) == 0) return;
     print_names(summary, "missing", "omitted secrets");
-    printf("after restoring, supply these secrets with 'perun apply FILE' so that the affected pipelines can run\n");
+    printf("after restoring, supply these secrets with 'perun apply FILE'; 'perun run' takes them from its files\n");
 }
 
 static void print_restored(const struct json *summary, const char *data_dir)
@@ -134,12 +134,13 @@ static void print_restored(const struct json *summary, const char *data_dir)
     char now[CLOCK_RFC3339_BYTES];
     clock_format_rfc3339((int64_t)clock_wall_ms(), now);
     if (json_count(json_get(summary, "states")) > 0)
-        printf("a pipeline uses a worker's copy of its state if that is newer. Otherwise it reports state_lost:\n"
-               "  - MQTT and injected inputs from %s to %s may be missing from its state\n"
-               "  - outputs that were queued at the backup, and those of later Kafka and JetStream records, may be "
-               "repeated\n"
-               "  - without included state, it starts empty\n",
-               json_text_or(summary, "created_at", ""), now);
+        printf(
+            "a pipeline uses a worker's copy of its state if that is newer. Otherwise it continues from the backup:\n"
+            "  - MQTT and injected inputs from %s to %s may be missing from its state\n"
+            "  - outputs that were queued at the backup, and those of later Kafka and JetStream records, may be "
+            "repeated\n"
+            "  - without included state, it starts empty\n",
+            json_text_or(summary, "created_at", ""), now);
     printf("restored into %s; start the new cluster with 'perun coordinator --data-dir %s', or the site with 'perun "
            "run'\n",
            data_dir, data_dir);

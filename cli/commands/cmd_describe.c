@@ -23,7 +23,24 @@ static bool is_operator_field(const char *name)
     return strcmp(name, "operators") == 0 || strcmp(name, "operators_total") == 0;
 }
 
-static void print_value(const struct json *value, int indent)
+/* Returns true for the objects whose field names the user chooses. */
+static bool is_user_data(const char *name)
+{
+    return strcmp(name, "labels") == 0 || strcmp(name, "params") == 0;
+}
+
+/* Returns true for the fields that a brief view omits. */
+static bool is_cluster_field(const char *name)
+{
+    static const char *const names[] = {
+        "epoch",       "term",        "standby",   "worker_id", "worker_address", "target_worker_id",
+        "incarnation", "coordinator", "transport", "flapping"};
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++)
+        if (strcmp(name, names[i]) == 0) return true;
+    return false;
+}
+
+static void print_value(const struct json *value, int indent, bool is_brief)
 {
     if (!json_is(value, JSON_OBJECT) && !json_is(value, JSON_ARRAY)) {
         struct text_builder text = {0};
@@ -40,10 +57,11 @@ static void print_value(const struct json *value, int indent)
     printf(json_count(value) == 0 ? " -\n" : "\n");
     if (indent > 8) return; /* API objects are never nested more deeply than this. */
     for (const struct json *field = json_first(value); field != NULL; field = json_next(field)) {
-        if (json_is(value, JSON_OBJECT) && is_operator_field(json_key(field))) continue;
-        printf("%*s%s", indent, "", json_is(value, JSON_OBJECT) ? json_key(field) : "-");
+        const char *name = json_is(value, JSON_OBJECT) ? json_key(field) : "-";
+        if (is_operator_field(name) || (is_brief && is_cluster_field(name))) continue;
+        printf("%*s%s", indent, "", is_brief && strcmp(name, "placements") == 0 ? "pipelines" : name);
         if (json_is(value, JSON_OBJECT)) printf(":");
-        print_value(field, indent + 2);
+        print_value(field, indent + 2, is_brief && !is_user_data(name));
     }
 }
 
@@ -78,24 +96,33 @@ static void print_operators(const struct json *pipeline)
     if (total > json_count(operators)) printf("and %llu more\n", (unsigned long long)(total - json_count(operators)));
 }
 
+struct event_list {
+    struct table *table;
+    bool is_brief;
+};
+
 static void add_event(void *arg, const struct json *e)
 {
-    struct table *table = arg;
-    OWNED(text_builder) reason = {0};
+    const struct event_list *list = arg;
+    struct table *table = list->table;
+    OWNED(text_builder) kind = {0}, reason = {0};
+    if (!history_is_shown(e, list->is_brief)) return;
+    history_append_kind(&kind, e, list->is_brief);
     history_append_reason(&reason, e);
     table_cell(table, "%llu", (unsigned long long)json_u64_or(e, "index", 0));
     table_cell(table, "%s", json_text_or(e, "at", ""));
-    table_cell(table, "%s", json_text_or(e, "kind", ""));
+    table_cell(table, "%s", text_builder_cstr(&kind));
     table_cell(table, "%s", reason.length == 0 ? "-" : text_builder_cstr(&reason));
     table_cell(table, "%s", json_text_or(e, "actor", "-"));
 }
 
-static int print_events(struct client *client, const char *subject)
+static int print_events(struct client *client, const char *subject, bool is_brief)
 {
     OWNED(table) table = {0};
     uint64_t since = 0;
     table_open(&table, "INDEX|TIME|KIND|REASON|ACTOR");
-    int exit_code = history_each(client, &since, EVENTS_SHOWN, subject, add_event, &table);
+    int exit_code =
+        history_each(client, &since, EVENTS_SHOWN, subject, add_event, &(struct event_list){&table, is_brief});
     if (exit_code == EXIT_OK) {
         printf("\nrecent events:\n");
         table_print(&table, stdout);
@@ -132,15 +159,18 @@ static int describe(struct client *client, char *const *arguments)
     } else if (!append_pipeline_path(&path, name)) {
         return EXIT_USAGE;
     }
-    int exit_code = client_call_checked(client, HTTP_GET, text_builder_cstr(&path), NULL, &response);
+    bool is_brief;
+    int exit_code = client_find_is_brief(client, &is_brief);
+    if (exit_code == EXIT_OK)
+        exit_code = client_call_checked(client, HTTP_GET, text_builder_cstr(&path), NULL, &response);
     if (exit_code != EXIT_OK) return exit_code;
     if (client_is_json_output(client)) {
         client_print_body(&response);
     } else {
         printf("%s %s", kind, name);
-        print_value(response.json, 2);
+        print_value(response.json, 2, is_brief);
         print_operators(response.json);
-        exit_code = print_events(client, json_text_or(response.json, "name", name));
+        exit_code = print_events(client, json_text_or(response.json, "name", name), is_brief);
     }
     return exit_code;
 }

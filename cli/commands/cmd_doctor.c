@@ -51,6 +51,7 @@ struct finding {
 struct doctor {
     struct client_options options;
     bool has_run;
+    bool is_brief; /* The findings about failover are omitted. */
     bool is_exposed; /* The API is reachable from other hosts. */
     struct client *client;
     struct map findings; /* Maps problem and cause to an owned struct finding. */
@@ -230,7 +231,7 @@ static void check_members(struct doctor *d, const struct json *members)
         voters += strcmp(json_text_or(m, "role", ""), "voter") == 0;
         d->members++;
     }
-    if (voters == 1) add_finding(d, FOUND_ONE_COORDINATOR, NULL, NULL);
+    if (voters == 1 && !d->is_brief) add_finding(d, FOUND_ONE_COORDINATOR, NULL, NULL);
     if (voters == 2) add_finding(d, FOUND_TWO_COORDINATORS, NULL, NULL);
 }
 
@@ -240,7 +241,8 @@ static bool is_loopback(const char *address)
     return url_parse(&url, address, URL_HTTP, NULL) == 0 && url_host_is_loopback(url.host);
 }
 
-/* Checks whether an API that is exposed to other hosts accepts a request without an API key. */
+/* Checks whether an API that is exposed to other hosts accepts a request without an API key. The response about the
+ * conditions has `short_keys` if keys are configured. A probe without a key would be audited as a refusal. */
 static void check_authentication(struct doctor *d, const struct json *members)
 {
     const char *address = NULL;
@@ -248,14 +250,9 @@ static void check_authentication(struct doctor *d, const struct json *members)
          m = json_next(m))
         if (!is_loopback(json_text_or(m, "address", ""))) address = json_text_or(m, "address", "");
     d->is_exposed = address != NULL || !is_loopback(d->coordinator_url);
-    if (!d->is_exposed) return;
-    OWNED(client_response) response = {0};
-    char *key = d->options.api_key;
-    d->options.api_key = NULL;
-    int exit_code = client_call(d->client, HTTP_GET, "/summary", NULL, &response);
-    d->options.api_key = key;
-    if (exit_code == EXIT_OK && response.status == 200)
-        add_finding(d, FOUND_OPEN_API, NULL, address == NULL ? d->coordinator_url : address);
+    bool is_open = d->options.api_key == NULL ||
+                   (d->conditions.status == 200 && json_get(d->conditions.json, "short_keys") == NULL);
+    if (d->is_exposed && is_open) add_finding(d, FOUND_OPEN_API, NULL, address == NULL ? d->coordinator_url : address);
 }
 
 /* ---- Worker checks ---- */
@@ -356,7 +353,7 @@ static void check_workers(struct doctor *d, const struct json *members)
         return;
     }
     if (workers.ready == 0) add_finding(d, FOUND_NO_WORKER, NULL, NULL);
-    if (workers.ready == 1) add_finding(d, FOUND_ONE_WORKER, NULL, workers.busiest_id);
+    if (workers.ready == 1 && !d->is_brief) add_finding(d, FOUND_ONE_WORKER, NULL, workers.busiest_id);
     uint64_t failover_capacity = workers.free_capacity - workers.busiest_free_capacity;
     if (workers.ready > 1 && workers.busiest_count > failover_capacity)
         add_counted_finding(d, FOUND_NO_FAILOVER_CAPACITY, workers.busiest_id,
@@ -459,7 +456,8 @@ static void check_broker(struct doctor *d, const char *connector, const struct j
 {
     struct text description;
     if (!json_bool_or(broker, "stateful_pipelines", false)) return;
-    if (!(broker_traits_read(broker) & BROKER_VERIFIED)) add_finding(d, FOUND_BROKER_NOT_VERIFIED, connector, NULL);
+    if (!d->is_brief && !(broker_traits_read(broker) & BROKER_VERIFIED))
+        add_finding(d, FOUND_BROKER_NOT_VERIFIED, connector, NULL);
     for (const struct json *trait = json_first(json_get(broker, "traits")); trait != NULL; trait = json_next(trait))
         if (json_as_text(trait, &description) == 0) add_finding(d, FOUND_BROKER_LIMITED, connector, description.data);
 }
@@ -667,10 +665,11 @@ static int execute(struct client *client, char *const *arguments)
     if (exit_code != EXIT_OK) return exit_code;
     d->has_run = true;
     d->coordinator_url = client->options->servers.items[client->server_index];
+    d->is_brief = client_is_brief_for(client, members.json);
     check_members(d, members.json);
-    check_authentication(d, members.json);
     check_workers(d, members.json);
     check_pipelines(d);
+    check_authentication(d, members.json);
     check_keys(d);
     check_alarms(d);
     check_sources(d);

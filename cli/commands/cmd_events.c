@@ -20,7 +20,9 @@ static const struct option option_rows[] = {
 
 struct printer {
     const struct client *client;
-    /* Ring buffer of the newest lines, used when --last exceeds one page. If NULL, lines are printed immediately. */
+    bool is_brief;
+    /* Ring buffer of the newest lines, used when the server cannot select them. If NULL, lines are printed immediately.
+     */
     char **ring;
     uint64_t ring_capacity;
     uint64_t count;
@@ -44,12 +46,14 @@ static void print_event(void *arg, const struct json *e)
 {
     struct printer *printer = arg;
     struct text_builder line = {0};
+    if (!history_is_shown(e, printer->is_brief)) return;
     if (client_is_json_output(printer->client)) {
         struct json_writer w = json_writer_of(&line);
         json_put_value(&w, e);
     } else {
-        OWNED(text_builder) reason = {0};
-        text_append_format(&line, "%s  %-22s ", json_text_or(e, "at", ""), json_text_or(e, "kind", ""));
+        OWNED(text_builder) kind = {0}, reason = {0};
+        history_append_kind(&kind, e, printer->is_brief);
+        text_append_format(&line, "%s  %-22s ", json_text_or(e, "at", ""), text_builder_cstr(&kind));
         history_append_subject(&line, e);
         history_append_reason(&reason, e);
         if (reason.length > 0) text_append_format(&line, ": %s", text_builder_cstr(&reason));
@@ -64,12 +68,12 @@ static void skip_event(void *arg, const struct json *e)
 }
 
 /* Prints the newest `last` events after index *since, and advances *since to the newest index. */
-static int print_history(struct client *client, uint64_t *since, uint64_t last)
+static int print_history(struct client *client, uint64_t *since, uint64_t last, bool is_brief)
 {
-    struct printer printer = {.client = client};
+    struct printer printer = {.client = client, .is_brief = is_brief};
     if (last == 0) return history_each(client, since, 1, NULL, skip_event, NULL);
     if (last >= LIMIT_HISTORY_EVENTS_MAX) last = 0; /* The limit covers the whole history, so read everything. */
-    if (last > LIMIT_PAGE_MAX) {
+    if (last > LIMIT_PAGE_MAX || (last > 0 && is_brief)) {
         printer.ring_capacity = last;
         printer.ring = mem_zalloc_array(printer.ring_capacity, sizeof *printer.ring);
     }
@@ -109,9 +113,9 @@ static void on_end(void *arg)
 }
 
 /* Streams events until interrupted. If the stream breaks, resumes on the next server after the last event received. */
-static int follow(struct client *client, uint64_t since)
+static int follow(struct client *client, uint64_t since, bool is_brief)
 {
-    struct subscription subscription = {.printer = {.client = client}, .since = since};
+    struct subscription subscription = {.printer = {.client = client, .is_brief = is_brief}, .since = since};
     struct event_stream stream = {.on_event = on_event, .on_end = on_end, .arg = &subscription};
     for (size_t failures = 0; failures < client->options->servers.count;
          failures = stream.status == 200 ? 0 : failures + 1) {
@@ -139,8 +143,10 @@ static int execute(struct client *client, char *const *arguments)
     const struct events_options *options = container_of(client->options, struct events_options, client);
     uint64_t since = options->since;
     (void)arguments;
-    int exit_code = print_history(client, &since, options->last);
-    return exit_code == EXIT_OK && options->follow ? follow(client, since) : exit_code;
+    bool is_brief;
+    int exit_code = client_find_is_brief(client, &is_brief);
+    if (exit_code == EXIT_OK) exit_code = print_history(client, &since, options->last, is_brief);
+    return exit_code == EXIT_OK && options->follow ? follow(client, since, is_brief) : exit_code;
 }
 
 int cmd_events(int argc, char **argv)

@@ -29,24 +29,27 @@ struct kind {
     const char *header;
     const char *fields; /* The JSON field for each column, separated by "|". "a/b" joins two fields. */
     enum { UNPAGED, PAGED, HISTORY } paging;
+    unsigned cluster_columns; /* Bit mask of the columns that a brief view omits. */
 };
 
 static const struct kind kinds[] = {
     {"workers", "/workers", "workers", "WORKER|STATUS|REASON|PIPELINES|MAX|COORDINATOR|TRANSPORT|EVENTS|ADDRESS",
-     "id|status|status_reason|pipelines_running|max_pipelines|coordinator|transport|events_processed|address", PAGED},
+     "id|status|status_reason|pipelines_running|max_pipelines|coordinator|transport|events_processed|address", PAGED,
+     1u << 5 | 1u << 6},
     {"groups", "/pipeline-groups", "pipeline_groups", "GROUP|STATUS|VERSION|PIPELINES|HEALTH|UPDATED",
-     "name|status|version|pipeline_count|health|updated_at", PAGED},
+     "name|status|version|pipeline_count|health|updated_at", PAGED, 0},
     {"conditions", "/conditions", "conditions", "PIPELINE|CONDITION|SEVERITY|SINCE|COUNT|CAUSE",
-     "group/pipeline|type|severity|since|count|cause", UNPAGED},
-    {"connectors", "/connectors", "connectors", "CONNECTOR|TYPE|DESCRIPTION", "name|connector_type|description", PAGED},
+     "group/pipeline|type|severity|since|count|cause", UNPAGED, 0},
+    {"connectors", "/connectors", "connectors", "CONNECTOR|TYPE|DESCRIPTION", "name|connector_type|description", PAGED,
+     0},
     {"migrations", "/migrations", "migrations", "PIPELINE|FROM|TO|STATUS|REASON|MS|STARTED|ID",
-     "group_name/pipeline_name|source_worker|target_worker|status|reason|elapsed_ms|created_at|id", PAGED},
+     "members|source_worker|target_worker|status|reason|elapsed_ms|created_at|id", PAGED, 0},
     {"members", "/members", "members", "NODE|ROLE|LEADER|STATUS|LAG|ADDRESS",
-     "node_id|role|is_leader|status|lag|address", UNPAGED},
+     "node_id|role|is_leader|status|lag|address", UNPAGED, 0},
     {"events", "/events", "events", "INDEX|TIME|KIND|SUBJECT|REASON|ACTOR|NODE", "index|at|kind|subject|why|actor|node",
-     HISTORY},
+     HISTORY, 1u << 6},
     {"scaling", "/scaling", NULL, "ACTION|CURRENT|TARGET|REASON", "action|current_workers|target_workers|reason",
-     UNPAGED},
+     UNPAGED, 0},
 };
 
 /* Formats one field of `item` and adds it as a table cell. */
@@ -54,6 +57,12 @@ static void add_cell(struct table *table, const struct json *item, struct text f
 {
     char name[64];
     snprintf(name, sizeof name, "%.*s", TEXT_ARGS(field));
+    if (text_is(field, "members")) {
+        OWNED(text_builder) pipelines = {0};
+        history_append_moved(&pipelines, item);
+        table_cell(table, "%s", text_builder_cstr(&pipelines));
+        return;
+    }
     char *slash = strchr(name, '/');
     if (slash != NULL) {
         *slash = '\0';
@@ -86,16 +95,19 @@ struct printer {
     struct text_builder json; /* Used for -o json. */
     struct json_writer writer;
     uint64_t count;
+    bool is_brief;
 };
 
-static void add_event(struct table *table, const struct json *event)
+static void add_event(struct table *table, const struct json *event, bool is_brief)
 {
-    OWNED(text_builder) subject = {0}, reason = {0};
+    OWNED(text_builder) kind = {0}, subject = {0}, reason = {0};
+    if (!history_is_shown(event, is_brief)) return;
+    history_append_kind(&kind, event, is_brief);
     history_append_subject(&subject, event);
     history_append_reason(&reason, event);
     add_cell(table, event, TEXT("index"));
     add_cell(table, event, TEXT("at"));
-    add_cell(table, event, TEXT("kind"));
+    table_cell(table, "%s", text_builder_cstr(&kind));
     table_cell(table, "%s", text_builder_cstr(&subject));
     table_cell(table, "%s", reason.length == 0 ? "-" : text_builder_cstr(&reason));
     add_cell(table, event, TEXT("actor"));
@@ -107,7 +119,7 @@ static void add_row(void *arg, const struct json *item)
     struct printer *printer = arg;
     struct text rest = text_of(printer->kind->fields), field;
     if (printer->kind->paging == HISTORY) {
-        add_event(&printer->table, item);
+        add_event(&printer->table, item, printer->is_brief);
         return;
     }
     for (bool more = true; more;) {
@@ -157,9 +169,12 @@ static int print_table(struct client *client, const struct kind *kind)
 {
     struct printer printer = {.kind = kind};
     OWNED(client_response) response = {0};
+    int exit_code = kind->cluster_columns == 0 ? EXIT_OK : client_find_is_brief(client, &printer.is_brief);
+    if (exit_code != EXIT_OK) return exit_code;
     table_open(&printer.table, kind->header);
-    int exit_code = kind->paging == UNPAGED ? client_call_checked(client, HTTP_GET, kind->path, NULL, &response)
-                                            : for_each_item(client, kind, add_row, &printer);
+    if (printer.is_brief) printer.table.hidden = kind->cluster_columns;
+    exit_code = kind->paging == UNPAGED ? client_call_checked(client, HTTP_GET, kind->path, NULL, &response)
+                                        : for_each_item(client, kind, add_row, &printer);
     if (exit_code == EXIT_OK && kind->paging == UNPAGED) {
         const struct json *items = kind->key == NULL ? NULL : json_get(response.json, kind->key);
         if (kind->key == NULL) add_row(&printer, response.json);
@@ -213,10 +228,13 @@ static int get_pipelines(struct client *client, bool only_shards)
     OWNED(client_response) response = {0};
     OWNED(table) table = {0};
     if (client_is_json_output(client)) return print_response(client, "/topology");
-    int exit_code = client_call_checked(client, HTTP_GET, "/topology", NULL, &response);
+    bool is_brief;
+    int exit_code = client_find_is_brief(client, &is_brief);
+    if (exit_code == EXIT_OK) exit_code = client_call_checked(client, HTTP_GET, "/topology", NULL, &response);
     if (exit_code != EXIT_OK) return exit_code;
     table_open(&table, only_shards ? "PIPELINE|SHARD|WORKER|STATUS|EPOCH|STANDBY|HEALTH|REASON"
                                    : "PIPELINE|WORKER|STATUS|EPOCH|STANDBY|HEALTH|REASON");
+    if (is_brief) table.hidden = (1u << 1 | 1u << 3 | 1u << 4) << only_shards; /* WORKER, EPOCH and STANDBY. */
     for (const struct json *group = json_first(json_get(response.json, "groups")); group != NULL;
          group = json_next(group)) {
         for (const struct json *p = json_first(json_get(group, "pipelines")); p != NULL; p = json_next(p)) {

@@ -40,6 +40,7 @@ static void site_free(struct site *site)
     text_builder_free(&site->url);
     text_builder_free(&site->public_url);
     text_builder_free(&site->supervisor.log);
+    text_builder_free(&site->supervisor.audit_path);
     directory_watch_free(&site->coordinator.state);
     directory_watch_free(&site->worker.state);
     directory_watch_free(&site->apply.state);
@@ -58,11 +59,15 @@ static void print_banner(struct site *site)
         fprintf(stderr, "For other commands: export PERUN_SERVER=%s\n", url);
     if (site->is_cluster && !discovery_register(site->state_dir.data))
         fprintf(stderr, "For other commands: export PERUN_STATE_DIR=%s\n", site->state_dir.data);
-    fprintf(stderr, "State: %s (%s)\n", text_builder_cstr(&site->state_dir),
-            site->is_new ? "new and empty" : "resumed");
-    OWNED(text_builder) worker = {0};
+    OWNED(text_builder) worker = {0}, coordinator = {0};
     text_append_format(&worker, "%s/worker", text_builder_cstr(&site->state_dir));
-    if (site->machine.identity.peers.count == 0 && site->is_new == (access(worker.data, F_OK) == 0))
+    text_append_format(&coordinator, "%s/coordinator", text_builder_cstr(&site->state_dir));
+    bool is_restored = coordinator_has_restored_state(coordinator.data);
+    fprintf(stderr, "State: %s (%s)\n", text_builder_cstr(&site->state_dir),
+            site->is_new  ? "new and empty"
+            : is_restored ? "restored from a backup"
+                          : "resumed");
+    if (!is_restored && site->machine.identity.peers.count == 0 && site->is_new == (access(worker.data, F_OK) == 0))
         fprintf(stderr, "Warning: %s/%s is missing, so the site starts with empty state unless a backup has it.\n",
                 text_builder_cstr(&site->state_dir), site->is_new ? "coordinator" : "worker");
 }
@@ -133,6 +138,7 @@ static int run_site(struct site *site)
     site->apply = (struct child){.name = "apply", .main = site->has_files ? run_apply : NULL, .arg = site};
     site->members = (struct child){.name = "members", .main = site->is_cluster ? run_members : NULL, .arg = site};
     if (!supervisor_open(&site->supervisor)) return EXIT_FAILED;
+    text_append_format(&site->supervisor.audit_path, "%s/audit.log", text_builder_cstr(&site->state_dir));
     site->supervisor.reloads = site->options->api_keys != NULL || site->options->tls_cert != NULL;
     site->worker_key = make_key(site, MACHINE_WORKER_KEY);
     site->apply_key = make_key(site, MACHINE_APPLY_KEY);

@@ -9,6 +9,7 @@
 #include "cli/client/deployed.h"
 #include "cli/client/folders.h"
 #include "cli/client/rules.h"
+#include "cli/client/warnings.h"
 #include "cli/core/input.h"
 #include "cli/local/file_record.h"
 #include "cli/local/supervisor.h"
@@ -143,7 +144,7 @@ static int find_was_deployed(const struct pass *pass, const struct spec_item *it
 {
     OWNED(client_response) object = {0};
     if (part_is_program(part)) return search_versions(pass, item, part, was_deployed);
-    if (pass->before.has_compared || item->name[0] == '\0') return EXIT_OK;
+    if (pass->before.has_compared || item->name[0] == '\0' || part->lacks_secrets) return EXIT_OK;
     /* Nothing shows whether the file or the object is newer. Keeping the object loses neither of them. */
     int exit_code = client_get_object(pass->r->client, item->is_connector ? "/connectors/" : "/pipeline-groups/",
                                       item->name, "", &object);
@@ -294,7 +295,7 @@ static void add_groups_without_files(struct pass *pass, const struct deployed *d
         if (item == NULL || strcmp(item->name, p->group) != 0) {
             if (spec_items_find_group(&pass->items, p->group) != NULL) continue;
             item = spec_items_add(&pass->items, false, p->group, pass->r->path);
-            if (pass->is_save)
+            if (pass->is_save && warnings_is_new("no files %s", p->group))
                 fprintf(stderr,
                         "perun: group %s has no files in %s and is kept; to delete it, run: perun delete group %s\n",
                         p->group, pass->r->path, p->group);
@@ -354,12 +355,11 @@ static struct reconciliation run_pass(struct pass *pass)
     return result;
 }
 
-static void print_overrides(const struct pass *pass, bool is_verbose)
+static void print_overrides(const struct pass *pass)
 {
     MAP_EACH (e, &pass->after.entries) {
         const struct file_entry *entry = e->value;
-        bool is_new = file_record_get(&pass->before, e->key)->state != FILE_OVERRIDDEN;
-        if (entry->state == FILE_OVERRIDDEN && entry->cause != NULL && (is_new || is_verbose))
+        if (entry->state == FILE_OVERRIDDEN && entry->cause != NULL && warnings_is_new("%s", entry->cause))
             supervisor_print("%s: %s; that change stays until you edit the file or run 'perun apply'", entry->file,
                              entry->cause);
     }
@@ -382,6 +382,7 @@ struct reconciliation reconcile(struct reconciler *r, bool is_save, bool is_verb
     const char *output = is_verbose ? "" : capture_end(&capture);
     result.must_retry |= !save_record(&pass, &pass.after);
     if (pass.has_new_outcome) fputs(output, stderr);
-    print_overrides(&pass, is_verbose);
+    print_overrides(&pass);
+    if (is_verbose && result.exit_code == EXIT_OK) warnings_forget_resolved();
     return result;
 }

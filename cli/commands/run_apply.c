@@ -35,7 +35,8 @@ static bool is_worker_away(const struct site *site, struct client *client)
 static void on_group(void *is_resuming, const struct json *group)
 {
     const char *status = json_text_or(group, "status", "");
-    *(bool *)is_resuming |= strcmp(status, "running") != 0 && strcmp(status, "paused") != 0;
+    *(bool *)is_resuming |=
+        strcmp(status, "running") != 0 && strcmp(status, "paused") != 0 && !client_is_restoring(group);
 }
 
 static bool is_any_group_resuming(const struct site *site UNUSED, struct client *client)

@@ -9,11 +9,14 @@
 #include <stdlib.h>
 #include <sys/prctl.h>
 #include <sys/signalfd.h>
+#include <sys/stat.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
 
 #include "common/base/clock.h"
+#include "common/base/file.h"
+#include "common/base/limits.h"
 #include "common/base/log.h"
 
 #define STABLE_MS 10000u /* A daemon that exits sooner after its start is restarted with a longer delay. */
@@ -50,31 +53,76 @@ static bool is_noise(struct text event, struct text message)
            find(message, "why=\"waiting for the workers to list") != NULL;
 }
 
-/* Omits the event's message and the fields from `method` on, to keep the line short. */
-static void print_audit_line(struct text level, struct text node, struct text message)
+/* Opens the file for each line, so that other tools can rotate it. Returns false if it cannot be written. */
+static bool store_audit_line(const struct supervisor *supervisor, struct text line)
 {
-    const char *start = find(message, "category="), *end = find(message, " method=");
-    /* The coordinator has logged the client's request that caused its own call to the worker. */
-    if (start == NULL || (text_starts_with(node, "w") && find(message, " actor=coordinator ") != NULL)) return;
-    supervisor_print("%s: audit %.*s", text_is(level, "warn") ? "warning" : "info",
-                     (int)((end == NULL ? message.data + message.length : end) - start), start);
+    OWNED(text_builder) previous = {0}, content = {0};
+    const char *path = supervisor->audit_path.data;
+    struct stat status;
+    text_append_format(&previous, "%s.1", path);
+    if (stat(path, &status) == 0 && status.st_size >= LIMIT_AUDIT_FILE_BYTES_MAX) (void)rename(path, previous.data);
+    text_append_format(&content, "%.*s\n", TEXT_ARGS(line));
+    int fd = open(path, O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0600);
+    bool is_stored = fd >= 0 && file_write(fd, content.data, content.length);
+    if (fd >= 0) (void)close(fd);
+    return is_stored;
+}
+
+/* Copies a message without the fields that only matter for the analysis of a cluster's complete log. */
+static void append_condensed(struct text_builder *out, struct text message)
+{
+    struct text word;
+    bool is_quoted = false;
+    while (message.length > 0) {
+        (void)text_cut(message, ' ', &word, &message);
+        if (!is_quoted && (text_starts_with(word, "epoch=") || text_starts_with(word, "index=") ||
+                           text_starts_with(word, "kind=placement_")))
+            continue;
+        for (size_t i = 0; i < word.length; i += word.data[i] == '\\' ? 2 : 1) is_quoted ^= word.data[i] == '"';
+        text_append_format(out, "%s%.*s", out->length == 0 ? "" : " ", TEXT_ARGS(word));
+    }
+}
+
+/* Returns the prefix of an event on the terminal, or NULL if the event is not shown. */
+static const char *prefix_of(struct supervisor *supervisor, struct text level, struct text event, struct text message)
+{
+    if (is_noise(event, message)) return NULL;
+    /* The first pass over the files supplies these secrets, or reports the pipelines that still lack them. */
+    if (!supervisor->is_ready && find(message, "was omitted from the backup") != NULL) return NULL;
+    if (text_is(event, "condition_cleared") || text_is(event, "state_restored")) return "";
+    if (text_is(event, "condition_noted")) return "note: ";
+    if (text_is(event, "placements_resumed") && supervisor->has_printed_wait) {
+        supervisor->has_printed_wait = false;
+        return "";
+    }
+    supervisor->has_printed_wait |= text_is(event, "placements_waiting");
+    if (text_is(event, "state_lost")) {
+        uint64_t previous = supervisor->last_line_hash;
+        supervisor->last_line_hash = text_hash(0, message);
+        if (supervisor->last_line_hash == previous) return NULL;
+    }
+    return text_is(level, "warn") ? "warning: " : text_is(level, "error") ? "error: " : NULL;
 }
 
 /* A log line has the form `<time> <level> <node> <event> <message>`. Other lines are printed unchanged. */
-static void print_log_line(struct text line)
+static void print_log_line(struct supervisor *supervisor, struct text line)
 {
+    OWNED(text_builder) condensed = {0};
     struct text time, level, node, event, message;
     bool is_log = text_cut(line, ' ', &time, &message) && text_ends_with(time, "Z") &&
                   text_cut(message, ' ', &level, &message) && text_cut(message, ' ', &node, &message) &&
                   text_cut(message, ' ', &event, &message);
-    if (!is_log)
+    if (!is_log) {
         fprintf(stderr, "%.*s\n", TEXT_ARGS(line));
-    else if (text_is(event, "audit"))
-        print_audit_line(level, node, message);
-    else if (text_is(event, "pipeline_print") || text_is(event, "condition_cleared"))
+    } else if (text_is(event, "audit")) {
+        if (!store_audit_line(supervisor, line)) supervisor_print("audit: %.*s", TEXT_ARGS(message));
+    } else if (text_is(event, "pipeline_print")) {
         supervisor_print("%.*s", TEXT_ARGS(message));
-    else if (!text_is(level, "info") && !is_noise(event, message))
-        supervisor_print("%s: %.*s", text_is(level, "warn") ? "warning" : "error", TEXT_ARGS(message));
+    } else {
+        append_condensed(&condensed, message);
+        const char *prefix = prefix_of(supervisor, level, event, text_builder_view(&condensed));
+        if (prefix != NULL) supervisor_print("%s%s", prefix, text_builder_cstr(&condensed));
+    }
 }
 
 static void relay_log(struct supervisor *supervisor)
@@ -85,7 +133,7 @@ static void relay_log(struct supervisor *supervisor)
     OWNED(text_builder) lines = supervisor->log;
     text_append(&lines, text_slice(chunk, (size_t)count));
     struct text rest = text_builder_view(&lines), line, after;
-    for (; text_cut(rest, '\n', &line, &after); rest = after) print_log_line(line);
+    for (; text_cut(rest, '\n', &line, &after); rest = after) print_log_line(supervisor, line);
     supervisor->log = (struct text_builder){0};
     if (rest.length > 0) text_append(&supervisor->log, rest);
 }

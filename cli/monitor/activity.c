@@ -5,6 +5,7 @@
 
 #include "cli/client/history.h"
 #include "common/base/clock.h"
+#include "common/model/condition.h"
 
 static int64_t parse_time_ms(const char *at)
 {
@@ -66,7 +67,9 @@ void activity_count_failover(void *arg, const struct json *event)
     if (!is_failover(event) || strcmp(detail(event, "source_worker"), subject(loss->event)) != 0 ||
         loss->moved == pipeline_count(loss))
         return;
-    loss->moved++;
+    uint64_t members = json_count(json_get(json_get(event, "detail"), "members"));
+    loss->moved += members > 0 ? members : 1;
+    if (loss->moved > pipeline_count(loss)) loss->moved = pipeline_count(loss);
     int64_t silent_ms = (int64_t)json_u64_or(json_get(loss->event, "detail"), "silent_ms", 0);
     int64_t start_ms = parse_time_ms(json_text_or(loss->event, "at", "")) - silent_ms;
     loss->failover_ms = parse_time_ms(json_text_or(event, "at", "")) - start_ms;
@@ -92,6 +95,7 @@ static const struct sentence {
     const char *kind, *prefix, *suffix; /* The prefix and suffix surround the name of the event's subject. */
 } sentences[] = {
     {"worker_registered", "", "joined"},
+    {"worker_lost", "", "was lost"},
     {"worker_recovered", "", "recovered"},
     {"worker_removed", "", "was removed"},
     {"worker_dead", "", "was marked dead after being unreachable for too long"},
@@ -129,9 +133,9 @@ static const struct sentence {
 static void append_migration(struct text_builder *out, const struct json *event)
 {
     const char *from = detail(event, "source_worker"), *reason = detail(event, "reason");
-    text_append_format(out, "%s/%s moved%s%s to %s: %s, %" PRIu64 " ms", detail(event, "group"),
-                       detail(event, "pipeline"), *from == '\0' ? "" : " from ", from, detail(event, "target_worker"),
-                       strcmp(reason, "manual") == 0 ? "manual request" : reason,
+    history_append_moved(out, json_get(event, "detail"));
+    text_append_format(out, " moved%s%s to %s: %s, %" PRIu64 " ms", *from == '\0' ? "" : " from ", from,
+                       detail(event, "target_worker"), strcmp(reason, "manual") == 0 ? "manual request" : reason,
                        json_u64_or(json_get(event, "detail"), "elapsed_ms", 0));
 }
 
@@ -156,9 +160,9 @@ static void append_other(struct text_builder *out, const struct json *event)
     if (reason.length > 0) text_append_format(out, ": %s", text_builder_cstr(&reason));
 }
 
-void activity_append(struct text_builder *out, const struct json *event)
+void activity_append(struct text_builder *out, const struct json *event, bool is_brief)
 {
-    if (is_kind(event, "worker_lost")) {
+    if (is_kind(event, "worker_lost") && !is_brief) {
         struct worker_loss loss = {.event = event};
         for (const struct json *later = json_next(event); later != NULL; later = json_next(later))
             activity_count_failover(&loss, later);
@@ -166,6 +170,8 @@ void activity_append(struct text_builder *out, const struct json *event)
         activity_append_loss(out, &loss);
     } else if (is_kind(event, "migration_completed")) {
         append_migration(out, event);
+    } else if (text_starts_with(text_of(json_text_or(event, "why", "")), CONDITION_RESTORE_PREFIX)) {
+        text_append_format(out, "%s: %s", subject(event), json_text_or(event, "why", ""));
     } else {
         append_other(out, event);
     }

@@ -11,7 +11,7 @@ void activity_append_age(struct text_builder *out, const char *at);
 bool activity_is_notable(const struct json *event);
 /* Appends a sentence such as "energy/hall-b moved from w1 to w4: manual request, 4 ms". For a lost worker, also reads
  * the later events in the same JSON array to summarize the failover. */
-void activity_append(struct text_builder *out, const struct json *event);
+void activity_append(struct text_builder *out, const struct json *event, bool is_brief);
 
 struct worker_loss {
     const struct json *event; /* The worker_lost event. Borrowed. */

@@ -128,7 +128,8 @@ int cluster_view_load(struct cluster_view *view, struct client *client)
     if (exit_code == EXIT_OK)
         exit_code = client_call_checked(client, HTTP_GET, "/events?last=" EVENTS_FETCHED, NULL, &next.events);
     if (exit_code == EXIT_OK) exit_code = client_each(client, "/workers", "workers", add_worker, &next);
-    if (exit_code == EXIT_OK) exit_code = add_loss(&next, client);
+    next.is_brief = client_is_brief_for(client, next.members.json);
+    if (exit_code == EXIT_OK && !next.is_brief) exit_code = add_loss(&next, client);
     if (exit_code != EXIT_OK) {
         cluster_view_free(&next);
         return exit_code;

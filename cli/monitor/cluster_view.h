@@ -36,6 +36,7 @@ struct cluster_view { /* A zeroed struct is an empty view. */
     size_t workers_count;
     struct rate total;
     bool has_rates;
+    bool is_brief; /* See client_is_brief_for. */
     char stale_since[32]; /* Time since which there has been no leader. Empty if the view is current. */
     uint64_t updated_ms; /* Wall-clock time of the last update, or 0 before the first update. */
 };

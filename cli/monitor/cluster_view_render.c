@@ -2,6 +2,7 @@
  * recent events. Rows that do not fit are replaced by a count. */
 #include <inttypes.h>
 
+#include "cli/client/history.h"
 #include "cli/monitor/cluster_view.h"
 #include "cli/ui/screen.h"
 #include "common/base/clock.h"
@@ -256,7 +257,8 @@ static void put_pipeline(struct renderer *r, const struct view_pipeline *pipelin
     screen_append_truncated(&name, text_of(pipeline->path), name_columns - (is_selected ? 5 : 3));
     if (is_selected) text_append_cstr(&name, " <");
     put_cell(r, text_builder_cstr(&name), name_columns);
-    if (!r->is_narrow) put_cell(r, *worker == '\0' ? "-" : worker, max_size(16, r->worker_columns));
+    if (!r->is_narrow && !r->view->is_brief)
+        put_cell(r, *worker == '\0' ? "-" : worker, max_size(16, r->worker_columns));
     put_rate(r, pipeline->rate.in, 6);
     put_rate(r, pipeline->rate.out, r->is_narrow ? 7 : 8);
     if (r->is_narrow) return;
@@ -286,7 +288,7 @@ static void put_pipelines(struct renderer *r, size_t rows)
                                   : max_size(26, min_size(widest, r->window->columns / 5 * 2));
     end_line(r);
     put_cell(r, "PIPELINE", columns);
-    if (!r->is_narrow) put_cell(r, "WORKER", max_size(16, r->worker_columns));
+    if (!r->is_narrow && !p->is_brief) put_cell(r, "WORKER", max_size(16, r->worker_columns));
     text_append_cstr(&r->line, r->is_narrow ? "  IN/S  OUT/S" : "  IN/S   OUT/S  FILTERED BY");
     end_line(r);
     for (size_t i = 0; i < p->pipelines_count; i++) {
@@ -309,7 +311,7 @@ static size_t find_recent_events(const struct cluster_view *view, const struct j
 {
     size_t count = 0;
     for (const struct json *e = json_first(json_get(view->events.json, "events")); e != NULL; e = json_next(e)) {
-        if (!activity_is_notable(e)) continue;
+        if (!activity_is_notable(e) || !history_is_shown(e, view->is_brief)) continue;
         for (size_t i = RECENT_EVENTS_MAX - 1; i > 0; i--) newest[i] = newest[i - 1];
         newest[0] = e;
         count++;
@@ -326,7 +328,7 @@ static void put_recent_events(struct renderer *r, const struct json *const *newe
         OWNED(text_builder) age = {0};
         activity_append_age(&age, json_text_or(newest[i], "at", ""));
         text_append_format(&r->line, "%6s  ", text_builder_cstr(&age));
-        activity_append(&r->line, newest[i]);
+        activity_append(&r->line, newest[i], r->view->is_brief);
         end_line(r);
     }
 }
@@ -344,8 +346,8 @@ void cluster_view_render(const struct cluster_view *view, const struct view_wind
     if (view->updated_ms != 0) {
         put_summary(&r);
         put_problems(&r);
-        put_coordinators(&r);
-        if (saturating_sub(rows, r.count) >= 2 * (header_rows + 2))
+        if (!view->is_brief) put_coordinators(&r);
+        if (!view->is_brief && saturating_sub(rows, r.count) >= 2 * (header_rows + 2))
             put_workers(&r, max_size(2, saturating_sub(rows, r.count + 2 * header_rows) / 2));
         size_t left = saturating_sub(rows, r.count + header_rows),
                spare = saturating_sub(left, header_rows + min_size(view->pipelines_count, PIPELINE_LINES_MIN));

@@ -3,11 +3,13 @@
 
 #include <errno.h>
 #include <inttypes.h>
+#include <pthread.h>
 #include <stdio.h>
 #include <unistd.h>
 
 #include "common/base/clock.h"
 #include "common/base/console.h"
+#include "common/base/limits.h"
 #include "common/base/text.h"
 #include "common/base/utf8.h"
 
@@ -178,6 +180,86 @@ void log_event_at(enum log_level level, enum event event, const char *format, ..
     va_end(args);
     write_line(level, event, fields);
 }
+
+/* ---- Repeated lines ---- */
+
+static struct {
+    pthread_mutex_t lock;
+    struct logged_line {
+        enum event event;
+        uint64_t pipeline, content; /* Hashes. */
+        uint64_t forget_at_ms;
+    } lines[LIMIT_LOG_REPEATS_MAX];
+    uint32_t count;
+} logged = {.lock = PTHREAD_MUTEX_INITIALIZER};
+
+static bool is_one_of(struct text key, const char *const *names)
+{
+    while (*names != NULL && !text_is(key, *names)) names++;
+    return *names != NULL;
+}
+
+/* Ignores the fields that show an example. Digits count only in names, because other numbers are counts and times. */
+static struct logged_line identify(enum event event, const char *fields)
+{
+    static const char *const examples[] = {"topic", "last_topic", "payload", "first", "id", "request_id", NULL};
+    static const char *const names[] = {"pipeline", "connector", "group", "stream", "line", "table",
+                                        "metric",   "peer",      "url",   "path",   NULL};
+    struct logged_line line = {.event = event};
+    for (const char *equals; (equals = strchr(fields, '=')) != NULL;) {
+        struct text key = text_trim(text_slice(fields, (size_t)(equals - fields)));
+        size_t quoted = quoted_length(equals + 1);
+        struct text value = text_slice(equals + 1, quoted > 0 ? quoted : strcspn(equals + 1, " "));
+        bool is_name = is_one_of(key, names) || (event == EVENT_TABLE_ROW_REJECTED && text_is(key, "topic"));
+        fields = value.data + value.length;
+        if (!is_name && is_one_of(key, examples)) continue;
+        if (text_is(key, "pipeline")) line.pipeline = text_hash(0, value);
+        for (const char *at = value.data; at < fields; at++)
+            if (is_name || *at < '0' || *at > '9') line.content = text_hash(line.content, text_slice(at, 1));
+    }
+    return line;
+}
+
+/* Records the line. If the table is full, it replaces the line that has not been repeated for the longest time. */
+static bool is_repeat(struct logged_line line)
+{
+    uint64_t now_ms = clock_monotonic_ms();
+    (void)pthread_mutex_lock(&logged.lock);
+    struct logged_line *same = logged.lines, *oldest = logged.lines, *end = logged.lines + logged.count;
+    for (; same < end; same++) {
+        if (same->event == line.event && same->content == line.content) break;
+        if (same->forget_at_ms < oldest->forget_at_ms) oldest = same;
+    }
+    bool is_known = same < end && now_ms < same->forget_at_ms;
+    if (same == end) same = logged.count < ARRAY_COUNT(logged.lines) ? &logged.lines[logged.count++] : oldest;
+    *same = line;
+    same->forget_at_ms = now_ms + LIMIT_LOG_REPEAT_MS;
+    (void)pthread_mutex_unlock(&logged.lock);
+    return is_known;
+}
+
+void log_once(enum event event, const char *format, ...)
+{
+    if (!log_is_on(events[event].level)) return;
+    char fields[LOG_LINE_BYTES - 512];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(fields, sizeof fields, format, args);
+    va_end(args);
+    enum log_level level = is_repeat(identify(event, fields)) ? LOG_DEBUG : events[event].level;
+    if (log_is_on(level)) write_line(level, event, fields);
+}
+
+void log_once_reset(enum event event, const char *pipeline)
+{
+    uint64_t hash = pipeline == NULL ? 0 : text_hash(0, text_of(log_quote(pipeline)));
+    (void)pthread_mutex_lock(&logged.lock);
+    for (struct logged_line *line = logged.lines; line < logged.lines + logged.count; line++)
+        if (line->pipeline == hash && (event == EVENT_COUNT || line->event == event)) line->forget_at_ms = 0;
+    (void)pthread_mutex_unlock(&logged.lock);
+}
+
+/* ---- Values and names ---- */
 
 const char *log_quote(const char *value)
 {

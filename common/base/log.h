@@ -33,6 +33,13 @@ bool log_is_on(enum log_level level);
 void log_event(enum event event, const char *format, ...) PRINTF_LIKE(2, 3);
 /* Like log_event, but overrides the event's level. */
 void log_event_at(enum log_level level, enum event event, const char *format, ...) PRINTF_LIKE(3, 4);
+/* Like log_event, for a problem that is detected again and again. A line that repeats an earlier one is logged at debug
+ * level, unless the problem has not occurred for LIMIT_LOG_REPEAT_MS. Counts, times and examples such as `topic` and
+ * `payload` are ignored in the comparison. */
+void log_once(enum event event, const char *format, ...) PRINTF_LIKE(2, 3);
+/* Makes log_once log this event again. Call it when the problem has ended. EVENT_COUNT selects all events. `pipeline`
+ * is the value of the lines' `pipeline` field, or NULL for lines without that field. */
+void log_once_reset(enum event event, const char *pipeline);
 /* Quotes and escapes `value` if necessary, truncating it to 511 bytes. NULL becomes "-". The result may be one of four
  * rotating per-thread buffers, so use it immediately and at most four times per log call. */
 const char *log_quote(const char *value);

@@ -8,6 +8,8 @@
 
 /* Starts the reason for a state reset that is the expected effect of an update. */
 #define CONDITION_UPDATE_PREFIX "the update changed "
+/* Starts the reason for a wait or a state reset that is the expected effect of a restore. */
+#define CONDITION_RESTORE_PREFIX "the backup was restored; "
 
 /* A row of conditions.def, which is a condition or a further cause of one. */
 enum condition_type {

@@ -203,6 +203,14 @@ struct run_assignment {
     struct run_standby target;
     struct run_feed feed;
 };
+/* A carrier's name is that of its first member and this suffix. Users never see the suffix. */
+#define RUN_CARRIER_SUFFIX "+others"
+/* Returns the name of a pipeline, or of a carrier's first member. */
+static inline struct text run_shown_name(const char *name)
+{
+    return text_slice(name, strcspn(name, "+"));
+}
+
 static inline bool run_is_carrier(const struct run_assignment *assignment)
 {
     return assignment->feed.id != NULL && strcmp(assignment->feed.id, assignment->pipeline_id) == 0;

@@ -35,8 +35,8 @@ void tls_log_error(const char *action)
     char text[256];
     unsigned long error = ERR_get_error();
     ERR_error_string_n(error, text, sizeof text);
-    log_event(EVENT_LIBRARY_MESSAGE, "library=openssl action=%s text=%s", log_quote(action),
-              log_quote(error == 0 ? "-" : text));
+    log_once(EVENT_LIBRARY_MESSAGE, "library=openssl action=%s text=%s", log_quote(action),
+             log_quote(error == 0 ? "-" : text));
     ERR_clear_error();
 }
 
@@ -228,8 +228,8 @@ int tls_context_open(struct tls_context **out, enum tls_role role, const struct 
     const char *why;
     SSL_CTX *ssl = read_files(context, &why);
     if (ssl == NULL) {
-        log_event(EVENT_LIBRARY_MESSAGE, "library=openssl file=%s text=%s", log_quote(path_for_log(context)),
-                  log_quote(why));
+        log_once(EVENT_LIBRARY_MESSAGE, "library=openssl file=%s text=%s", log_quote(path_for_log(context)),
+                 log_quote(why));
         tls_context_close(context);
         return ERR_INVALID;
     }

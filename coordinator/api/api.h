@@ -52,6 +52,7 @@ struct api {
     bool has_logged_unknown_peer; /* A warning about gossip from an unknown coordinator has been logged. */
     bool is_stopping;
     uint64_t history_seen; /* Log index of the last history event that was logged and counted. */
+    bool has_logged_waiting; /* The log reports waiting pipelines, and has not reported their start yet. */
     uint64_t round_robin; /* Counter that distributes injected events over replicas. */
     /* Monotonic time at which readers will be back within their share of event loop time. Index 0 is for requests
      * without a key, 1 for viewers and 2 for operators. */

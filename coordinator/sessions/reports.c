@@ -208,8 +208,8 @@ static void check_record(const struct control *control, const struct instance *i
         is_record_of(control, instance_program_at(instance, pending->epoch), pending->sessions);
     if (pending->is_record_checked) return;
     if (instance_session_record_is_new(instance, worker, pending->epoch, pending->sessions))
-        log_event(EVENT_SESSION_RECORD_REFUSED, "worker=%s group=%s pipeline=%s epoch=%" PRIu64, log_quote(worker->id),
-                  log_quote(instance->group->name), log_quote(instance->name), pending->epoch);
+        log_once(EVENT_SESSION_RECORD_REFUSED, "worker=%s group=%s pipeline=%s epoch=%" PRIu64, log_quote(worker->id),
+                 log_quote(instance->group->name), log_quote(instance->name), pending->epoch);
     mem_free_at(&pending->sessions);
 }
 

@@ -4,9 +4,9 @@ groups:
   - name: perun-recorded
     rules:
       - record: perun:events_in:rate1m
-        expr: sum by (group, pipeline) (rate(perun_pipeline_events_in_total[1m]))
+        expr: sum by (group, pipeline) (rate(perun_pipeline_events_in_total{pipeline!=""}[1m]))
       - record: perun:events_out:rate1m
-        expr: sum by (group, pipeline) (rate(perun_pipeline_events_out_total[1m]))
+        expr: sum by (group, pipeline) (rate(perun_pipeline_events_out_total{pipeline!=""}[1m]))
       - record: perun:failover_seconds:p99
         expr: histogram_quantile(0.99, sum by (le) (increase(perun_cluster_failover_duration_seconds_bucket[1h])))
   - name: perun-control-plane
@@ -144,7 +144,7 @@ groups:
         for: 10s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: every input is rejected, unrouted or fails."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: every input is rejected or fails."
           runbook: docs/operations/runbooks.md#peruninputsunusable
       - alert: PerunSinkBacklog
         expr: max by (group, pipeline) (perun_cluster_condition{type="sink_backlog"}) > 0
@@ -160,13 +160,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: falling_behind; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perunfallingbehind
-      - alert: PerunSourceSilent
-        expr: max by (group, pipeline) (perun_cluster_condition{type="source_silent"}) > 0
+      - alert: PerunListeningPaused
+        expr: max by (group, pipeline) (perun_cluster_condition{type="listening_paused"}) > 0
         for: 60s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: source_silent; `perun doctor` shows the cause."
-          runbook: docs/operations/runbooks.md#perunsourcesilent
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a connected source delivers neither inputs nor ping responses."
+          runbook: docs/operations/runbooks.md#perunlisteningpaused
       - alert: PerunWatermarkStalled
         expr: max by (group, pipeline) (perun_cluster_condition{type="watermark_stalled"}) > 0
         for: 60s
@@ -195,13 +195,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: inputs_rejected; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perundeadletters
-      - alert: PerunInputsUnrouted
-        expr: max by (group, pipeline) (perun_cluster_condition{type="inputs_unrouted"}) > 0
+      - alert: PerunShardMissing
+        expr: max by (group, pipeline) (perun_cluster_condition{type="shard_missing"}) > 0
         for: 60s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: inputs_unrouted; `perun doctor` shows the cause."
-          runbook: docs/operations/runbooks.md#peruninputsunrouted
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a stream has records that match a source but none of its shards."
+          runbook: docs/operations/runbooks.md#perunshardmissing
       - alert: PerunFieldMismatch
         expr: max by (group, pipeline) (perun_cluster_condition{type="field_mismatch"}) > 0
         for: 0s
@@ -270,7 +270,7 @@ groups:
         for: 60s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: table_incomplete; `perun doctor` shows the cause."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline's lookup table lacks rows."
           runbook: docs/operations/runbooks.md#peruntableincomplete
       - alert: PerunUpdateBlocked
         expr: max by (group, pipeline) (perun_cluster_condition{type="update_blocked"}) > 0
@@ -315,9 +315,9 @@ groups:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: inputs_lost; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#peruninputgaps
       - alert: PerunBrokerDrops
-        expr: max by (group, pipeline, connector) (perun_cluster_condition{type="broker_drops"}) > 0
+        expr: max by (connector) (perun_cluster_condition{type="broker_drops"}) > 0
         for: 0s
         labels: { severity: warning }
         annotations:
-          summary: "{{ if $labels.connector }}connector {{ $labels.connector }}{{ else }}{{ $labels.group }}/{{ $labels.pipeline }}{{ end }}: the broker dropped messages while a pipeline was busy, paused or not running."
+          summary: "connector {{ $labels.connector }}: the broker dropped messages while a pipeline was busy, paused or not running."
           runbook: docs/operations/runbooks.md#perunbrokerdrops

@@ -366,7 +366,6 @@ class Campaign:
         slow = [pipeline.group.name for pipeline in self.pipelines if "webhook" in pipeline.servers]
         excused = [(name, kind) for name in slow for kind in ("falling_behind", "sink_backlog")]
         excused += [(pipeline.group.name, "field_mismatch") for pipeline in self.pipelines if pipeline.has_alarms]
-        excused += [(pipeline.group.name, "source_silent") for pipeline in self.pipelines if pipeline.group.is_idle]
         for _ in range(UNDISTURBED_S):
             yield 1
             for condition in (self.get("conditions") or {"conditions": []})["conditions"]:

@@ -10,7 +10,7 @@ static void put_pipeline(struct json_writer *w, const struct host_view *p)
     OWNED(text_builder) redacted = {0};
     json_begin_object(w);
     json_field_cstr(w, "id", p->pipeline_id);
-    json_field_cstr(w, "name", p->name);
+    json_field_text(w, "name", run_shown_name(p->name));
     json_field_cstr(w, "status", run_state_name(p->state));
     vpl_append_masked(&redacted, p->source);
     json_field_text(w, "source", text_builder_view(&redacted));
@@ -30,7 +30,7 @@ struct listing {
 static void on_listed(void *arg, const struct host_view *pipeline)
 {
     struct listing *listing = arg;
-    if (pipeline->state == RUN_STOPPED) return;
+    if (pipeline->state == RUN_STOPPED || pipeline->is_carrier) return;
     if (api_page_includes(&listing->page, listing->total++, listing->writer->out->length))
         put_pipeline(listing->writer, pipeline);
 }

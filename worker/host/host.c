@@ -244,7 +244,7 @@ static struct runner *slot_take_next(struct pipeline_slot *slot, struct slot_met
 {
     struct runner *runner = slot->next;
     struct host *host = slot->host;
-    if (runner->is_state_dir_missing) log_event(EVENT_STATE_DIR_MISSING, "pipeline=%s", log_quote(runner->label));
+    if (runner->is_state_dir_missing) log_once(EVENT_STATE_DIR_MISSING, "pipeline=%s", log_quote(runner->label));
     slot->next = NULL;
     runner_attach(runner, host->threads[slot->thread_index], host->mailbox);
     host->runners++;
@@ -674,6 +674,13 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     mem_replace(&slot->name, spec->name);
     mem_replace(&slot->cluster_id, spec->cluster_id);
     mem_replace(&slot->carrier_id, run_is_member(spec) ? spec->feed.id : NULL);
+    uint64_t source_hash = text_hash(0, text_of(spec->source));
+    if (slot->source_hash != source_hash && !run_is_carrier(spec)) { /* The edit may be meant to end a warning. */
+        OWNED(text_builder) label = {0};
+        text_append_format(&label, "%s/%s", slot->group, slot->name);
+        log_once_reset(EVENT_COUNT, label.data);
+    }
+    slot->source_hash = source_hash;
     free(slot->source);
     slot->source = mem_strdup(spec->source);
     slot->source_bytes = strlen(spec->source);

@@ -173,6 +173,7 @@ struct host_view { /* Valid during the host_each callback, or after host_get unt
     const char *pipeline_id;
     const char *group;
     const char *name;
+    bool is_carrier;
     uint32_t replica;
     uint64_t epoch;
     enum run_state state;

@@ -127,6 +127,7 @@ struct pipeline_slot {
     uint32_t tasks; /* Number of pending tasks that reference this slot. */
     char *pipeline_id, *group, *name, *source;
     size_t source_bytes;
+    uint64_t source_hash; /* Of the last assignment. It is kept while the slot is stopped. */
     char *cluster_id; /* May be NULL. */
     char *carrier_id; /* NULL unless the pipeline is a member of a shared feed. */
     char *members; /* NULL unless the slot is a carrier. See runner_handoff.members. */

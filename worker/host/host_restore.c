@@ -35,8 +35,8 @@ void slot_decline(struct pipeline_slot *slot, enum run_claim claim, const char *
 
 void slot_record_loss(struct pipeline_slot *slot, const struct runner *runner, const char *why)
 {
-    log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(runner->label), runner->epoch,
-              log_quote(why));
+    log_event_at(text_starts_with(text_of(why), CONDITION_UPDATE_PREFIX) ? LOG_INFO : LOG_WARN, EVENT_STATE_LOST,
+                 "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(runner->label), runner->epoch, log_quote(why));
     if (runner->epoch != slot->epoch) return;
     slot->needs_report = true;
     mem_replace(&slot->state_lost, why);

@@ -57,10 +57,17 @@ static bool has_retired_sessions(const struct runner *runner)
 }
 static void log_state(const struct pipeline_slot *slot)
 {
-    log_event_at(slot->state == RUN_FAILED ? LOG_ERROR : LOG_INFO, EVENT_PIPELINE_STATE,
-                 "pipeline=%s%s%s id=%s epoch=%" PRIu64 " state=%s error=%s", slot->group,
-                 slot->group[0] == '\0' ? "" : "/", slot->name, slot->pipeline_id, slot->epoch,
-                 run_state_name(slot->state), log_quote(slot->error));
+    OWNED(text_builder) label = {0}, fields = {0};
+    text_append_format(&label, "%s%s%.*s", slot->group, slot->group[0] == '\0' ? "" : "/",
+                       TEXT_ARGS(run_shown_name(slot->name)));
+    if (slot->state == RUN_RUNNING) log_once_reset(EVENT_PIPELINE_FAILED, text_builder_cstr(&label));
+    text_append_format(&fields, "pipeline=%s id=%s epoch=%" PRIu64 " state=%s error=%s",
+                       log_quote(text_builder_cstr(&label)), slot->pipeline_id, slot->epoch,
+                       run_state_name(slot->state), log_quote(slot->error));
+    if (slot->state == RUN_FAILED)
+        log_once(EVENT_PIPELINE_FAILED, "%s", fields.data);
+    else /* The members of a carrier log their own states. */
+        log_event_at(slot->members != NULL ? LOG_DEBUG : LOG_INFO, EVENT_PIPELINE_STATE, "%s", fields.data);
 }
 void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char *error, const char *connector,
                     bool needs_confirm)

@@ -66,6 +66,7 @@ static void slot_view(struct pipeline_slot *slot, struct host_view *out)
     *out = (struct host_view){.pipeline_id = slot->pipeline_id,
                               .group = slot->group,
                               .name = slot->name,
+                              .is_carrier = slot->members != NULL,
                               .replica = slot->replica,
                               .epoch = slot->epoch,
                               .state = slot->state,
@@ -168,12 +169,17 @@ static const char *labels_with(struct series *s, const char *key, const char *va
     if (key != NULL) metric_labels(&s->labels, key, value);
     return text_builder_cstr(&s->labels);
 }
+static void add_owner_labels(struct text_builder *labels, const struct runner *runner)
+{
+    metric_labels(labels, "group", runner->group);
+    metric_labels(labels, runner->is_carrier ? "feed_id" : "pipeline",
+                  runner->is_carrier ? runner->pipeline_id : runner->name);
+}
 static void series_init(struct series *s, struct metrics *metrics, const struct runner *runner,
                         void (*visit)(struct metric *metric))
 {
     *s = (struct series){.metrics = metrics, .visit = visit};
-    metric_labels(&s->labels, "group", runner->group);
-    metric_labels(&s->labels, "pipeline", runner->name);
+    add_owner_labels(&s->labels, runner);
     s->base_bytes = s->labels.length;
 }
 static struct metric *gauge(struct series *s, const char *name, const char *help)
@@ -354,8 +360,7 @@ static void export_operator(struct host *host, const struct runner *runner, cons
 {
     OWNED(text_builder) labels = {0}, name = {0};
     text_append_format(&name, "%.*s", TEXT_ARGS(operator->stream));
-    metric_labels(&labels, "group", runner->group);
-    metric_labels(&labels, "pipeline", runner->name);
+    add_owner_labels(&labels, runner);
     metric_labels(&labels, "stream", text_builder_cstr(&name));
     text_builder_clear(&name);
     text_append_format(&name, "%u %s", operator->position, operator->name);
@@ -394,8 +399,7 @@ static void export_operators(struct host *host)
 static uint32_t export_taps_of(struct host *host, const struct runner *runner, uint32_t series_max)
 {
     OWNED(text_builder) labels = {0};
-    metric_labels(&labels, "group", runner->group);
-    metric_labels(&labels, "pipeline", runner->name);
+    add_owner_labels(&labels, runner);
     for (uint32_t i = 0; i < runner->program->metrics_count; i++) {
         OWNED(text_builder) named = {0};
         const char *name = runner->program->metrics[i].name;
@@ -450,8 +454,7 @@ static const struct {
 static void export_backlog(struct host *host, const struct runner *runner, const struct backlog *backlog)
 {
     OWNED(text_builder) labels = {0};
-    metric_labels(&labels, "group", runner->group);
-    metric_labels(&labels, "pipeline", runner->name);
+    add_owner_labels(&labels, runner);
     metric_labels(&labels, "connector", backlog->connector == NULL ? "" : backlog->connector);
     for (size_t i = 0; i < ARRAY_COUNT(backlog_series); i++) {
         uint64_t value;

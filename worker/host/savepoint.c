@@ -220,7 +220,7 @@ static void salvage(struct reading *r)
     struct journal_file *file = store(r->savepoint, &r->assignment, r->state_dir, r->name);
     errno = file->error;
     if (file->error == 0 && journal_set_aside(r->state_dir, r->name, journal_verdict_text(r->verdict))) {
-        (void)install(file, r->assignment.name, r->state_dir);
+        (void)install(file, r->assignment.pipeline_id, r->state_dir);
     } else {
         r->error = errno;
         r->verdict = JOURNAL_IO_ERROR;

@@ -120,8 +120,8 @@ static struct journal_file *store_snapshot(struct replication *replication, bool
 static void log_failure(const struct replication *replication, const char *consequence)
 {
     const char *cause = strerror(errno);
-    log_event(EVENT_JOURNAL_FAILED, "pipeline=%s directory=%s cause=%s fix=\"free disk space or repair the disk; %s\"",
-              log_quote(replication->label), log_quote(replication->state_dir), log_quote(cause), consequence);
+    log_once(EVENT_JOURNAL_FAILED, "pipeline=%s directory=%s cause=%s fix=\"free disk space or repair the disk; %s\"",
+             log_quote(replication->label), log_quote(replication->state_dir), log_quote(cause), consequence);
 }
 struct journal_file *journal_prepare(struct replication *replication)
 {

@@ -41,9 +41,9 @@ static void drop(struct standby_link *link)
 static void log_failure(const struct standby_link *link, const char *cause)
 {
     const struct replication *replication = link->replication;
-    log_event(link->rc == ERR_STALE ? EVENT_STANDBY_DIVERGED : EVENT_STANDBY_REFUSED,
-              "pipeline=%s standby_epoch=%" PRIu64 " cause=%s", log_quote(replication->label), replication->epoch,
-              log_quote(cause));
+    log_once(link->rc == ERR_STALE ? EVENT_STANDBY_DIVERGED : EVENT_STANDBY_REFUSED,
+             "pipeline=%s standby_epoch=%" PRIu64 " cause=%s", log_quote(replication->label), replication->epoch,
+             log_quote(cause));
 }
 static void send_number(const struct standby_link *link, uint64_t number)
 {

@@ -629,7 +629,8 @@ static void make_identity(struct runner *runner, const struct runner_spec *from)
     runner->is_member = run_is_member(spec);
     runner->publishes_exactly_once = spec->feed.publishes_exactly_once;
     runner->is_load_balanced = spec->replicas > 1 && spec->partition_key == NULL && spec->shard == NULL;
-    text_append_format(&label, "%s%s%s", spec->group, spec->group[0] == '\0' ? "" : "/", spec->name);
+    text_append_format(&label, "%s%s%.*s", spec->group, spec->group[0] == '\0' ? "" : "/",
+                       TEXT_ARGS(run_shown_name(spec->name)));
     runner->label = text_builder_take(&label);
     runner->data->owner = (struct activity_owner){runner->pipeline_id, runner->label, spec->epoch};
 }

@@ -182,7 +182,12 @@ static void fail_deleted(struct request *req, const char *name)
 
 static void fail_exists(struct request *req, const char *name)
 {
-    request_fail(req, 409, "connector_exists", "Connector '%s' already exists with different settings", name);
+    const struct connector *stored = control_connector(backend_control(req->backend), name);
+    bool lacks_secrets = false;
+    for (uint32_t i = 0; stored != NULL && i < stored->spec.params.count; i++)
+        lacks_secrets |= connector_param_is_masked(text_of(stored->spec.params.items[i].value));
+    request_fail_extra(req, 409, "connector_exists", lacks_secrets ? ",\"lacks_secrets\":true" : "",
+                       "Connector '%s' already exists with different settings", name);
 }
 
 static void on_created(struct request *req, uint64_t index, int result)
@@ -255,6 +260,7 @@ static void find_affected_pipelines(struct request *req, struct connector_update
 /* Writes a "not_running" entry unless the pipeline runs with the new settings. */
 static void put_if_not_running(struct json_writer *w, const char *name, const struct instance *instance)
 {
+    if (instance != NULL && instance_awaits_restore(instance_host(instance))) return;
     if (instance == NULL) return;
     enum instance_status status = instance_is_quarantined(instance) ? INSTANCE_QUARANTINED : instance->status;
     if (status == INSTANCE_RUNNING) return;

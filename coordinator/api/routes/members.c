@@ -130,6 +130,7 @@ static void put_members(struct json_writer *w, const struct backend *backend)
     json_field_u64(w, "term", view.status.term);
     json_field_u64(w, "quorum", quorum);
     json_field_u64(w, "failures_tolerated", healthy > quorum ? healthy - quorum : 0);
+    json_field_bool(w, "one_machine", control_is_one_machine(control));
 }
 
 static void respond_members(struct request *req)

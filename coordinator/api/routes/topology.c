@@ -78,8 +78,7 @@ void api_pipeline_get(struct request *req)
 /* ---- Listing migrations ---- */
 static void put_migration(struct json_writer *w, const void *item, const struct request *req)
 {
-    (void)req;
-    view_migration(w, item, clock_wall_ms());
+    view_migration(w, backend_control(req->backend), item, clock_wall_ms());
 }
 
 void api_migrations_list(struct request *req)
@@ -111,7 +110,7 @@ void api_migration_get(struct request *req)
         return;
     }
     struct json_writer *w = request_json(req);
-    view_migration(w, migration, clock_wall_ms());
+    view_migration(w, backend_control(req->backend), migration, clock_wall_ms());
     request_respond_json(req, 200);
 }
 

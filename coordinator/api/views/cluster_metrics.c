@@ -391,8 +391,7 @@ static enum event log_event_of(enum subject_type subject, enum history_kind kind
         if (kind == HISTORY_WORKER_FLAPPING) return EVENT_WORKER_FLAPPING;
         return kind == HISTORY_WORKER_UNHEALTHY ? EVENT_FAILOVER_FINISHED : EVENT_WORKER_STATUS;
     case SUBJECT_GROUP: return EVENT_GROUP_CHANGED;
-    case SUBJECT_PIPELINE:
-        return kind == HISTORY_PLACEMENT_QUARANTINED ? EVENT_PIPELINE_QUARANTINED : EVENT_PLACEMENT_CHANGED;
+    case SUBJECT_PIPELINE: return EVENT_PLACEMENT_CHANGED;
     case SUBJECT_MIGRATION: return EVENT_MIGRATION_FINISHED;
     case SUBJECT_CONNECTOR: return EVENT_CONNECTOR_CHANGED;
     default: return EVENT_LEADER_CHANGED;
@@ -407,10 +406,8 @@ static void process_event(struct api *api, const struct history_event *event)
     case HISTORY_MIGRATION_COMPLETED: count_migration(api, event, true); break;
     case HISTORY_MIGRATION_FAILED: count_migration(api, event, false); break;
     case HISTORY_SESSION_LOST: metric_add(sessions_counter(api), 1); break;
-    case HISTORY_STATE_LOST:
-        metric_add(states_counter(api), 1);
-        log_event(EVENT_STATE_LOST, "pipeline=%s cause=%s", log_quote(event->subject_id), log_quote(event->why));
-        return;
+    case HISTORY_STATE_LOST: metric_add(states_counter(api), 1); return;
+    case HISTORY_PLACEMENT_QUARANTINED: return;
     default: break;
     }
     if (event->subject_type == SUBJECT_CLUSTER || event->subject_type == SUBJECT_MEMBER ||
@@ -419,26 +416,84 @@ static void process_event(struct api *api, const struct history_event *event)
     /* Per-pipeline events are logged at debug level. Otherwise they would bury the important lines after a failover. */
     bool is_per_pipeline = event->subject_type == SUBJECT_PIPELINE || event->subject_type == SUBJECT_MIGRATION;
     enum log_level level = is_per_pipeline ? LOG_DEBUG : LOG_INFO;
-    log_event_at(event->kind == HISTORY_PLACEMENT_QUARANTINED ? LOG_WARN : level,
-                 log_event_of(event->subject_type, event->kind), "kind=%s id=%s why=%s index=%llu",
+    log_event_at(level, log_event_of(event->subject_type, event->kind), "kind=%s id=%s why=%s index=%llu",
                  history_kind_name(event->kind), log_quote(event->subject_id), log_quote(event->why),
                  (unsigned long long)event->index);
 }
 
-/* Logs one line for all pipelines that started waiting since history position `at`, because a broker outage affects
- * many pipelines at once. */
-static void log_waiting(const struct control *control, uint32_t at)
+#define PIPELINES_LOGGED_MAX 3u /* Per line. */
+
+static bool is_same_problem(const struct history_event *a, const struct history_event *b)
 {
+    return a->index == b->index && a->kind == b->kind && strcmp(a->why, b->why) == 0;
+}
+
+static void log_pipeline_problem(const struct history_event *event, const char *pipelines)
+{
+    struct text why = text_of(event->why);
+    if (event->kind == HISTORY_PLACEMENT_QUARANTINED)
+        log_event(EVENT_PIPELINE_QUARANTINED, "kind=%s id=%s why=%s index=%llu", history_kind_name(event->kind),
+                  log_quote(pipelines), log_quote(event->why), (unsigned long long)event->index);
+    else
+        log_event_at(text_starts_with(why, CONDITION_RESTORE_PREFIX) || text_starts_with(why, CONDITION_UPDATE_PREFIX)
+                         ? LOG_INFO
+                         : LOG_WARN,
+                     text_starts_with(why, CONDITION_RESTORE_PREFIX) ? EVENT_STATE_RESTORED : EVENT_STATE_LOST,
+                     "pipeline=%s cause=%s", log_quote(pipelines), log_quote(event->why));
+}
+
+/* Logs the state resets and quarantines since history position `at`. Pipelines with one cause share a line. */
+static void log_pipeline_problems(const struct control *control, uint32_t at)
+{
+    while (at < control->history_count) {
+        const struct history_event *first = control_history(control, at++);
+        if (first->kind != HISTORY_STATE_LOST && first->kind != HISTORY_PLACEMENT_QUARANTINED) continue;
+        OWNED(text_builder) names = {0};
+        uint32_t count = 1;
+        text_append_cstr(&names, first->subject_id);
+        for (; at < control->history_count && is_same_problem(first, control_history(control, at)); at++)
+            if (count++ < PIPELINES_LOGGED_MAX)
+                text_append_format(&names, ", %s", control_history(control, at)->subject_id);
+        if (count > PIPELINES_LOGGED_MAX) text_append_format(&names, " and %u more", count - PIPELINES_LOGGED_MAX);
+        log_pipeline_problem(first, text_builder_cstr(&names));
+    }
+}
+
+static bool is_any_waiting(const struct control *control)
+{
+    MAP_EACH (entry, &control->instances) {
+        const struct instance *instance = entry->value;
+        if (instance->status == INSTANCE_WAITING_FOR_STATE || instance_next(instance)->waiting.error != NULL)
+            return true;
+    }
+    return false;
+}
+
+/* Logs one line for all pipelines that started waiting since history position `at`, because a broker outage affects
+ * many pipelines at once. Logs another line once no pipeline waits. */
+static void log_waiting(struct api *api, uint32_t at)
+{
+    const struct control *control = backend_control(api->backend);
     const struct history_event *first = NULL;
     uint32_t count = 0;
+    bool has_started = false;
     for (; at < control->history_count; at++) {
         const struct history_event *event = control_history(control, at);
+        has_started |= event->kind == HISTORY_PLACEMENT_RUNNING || event->kind == HISTORY_MIGRATION_COMPLETED;
         if (event->kind != HISTORY_PLACEMENT_WAITING) continue;
         if (count++ == 0) first = event;
     }
+    if (has_started && api->has_logged_waiting) {
+        log_once_reset(EVENT_PLACEMENTS_WAITING, NULL);
+        api->has_logged_waiting = is_any_waiting(control);
+        if (!api->has_logged_waiting) log_event(EVENT_PLACEMENTS_RESUMED, "%s", "");
+    }
     if (first == NULL) return;
-    log_event(EVENT_PLACEMENTS_WAITING, "count=%u first=%s why=%s index=%llu", count, log_quote(first->subject_id),
-              log_quote(first->why), (unsigned long long)first->index);
+    api->has_logged_waiting = true;
+    log_once(text_starts_with(text_of(first->why), CONDITION_RESTORE_PREFIX) ? EVENT_RESTORE_WAITING
+                                                                             : EVENT_PLACEMENTS_WAITING,
+             "count=%u first=%s why=%s index=%llu", count, log_quote(first->subject_id), log_quote(first->why),
+             (unsigned long long)first->index);
 }
 
 void cluster_metrics_process_history(struct api *api)
@@ -448,6 +503,7 @@ void cluster_metrics_process_history(struct api *api)
     uint32_t at = control->history_count;
     while (at > 0 && control_history(control, at - 1)->index > api->history_seen) at--;
     for (uint32_t i = at; is_leader && i < control->history_count; i++) process_event(api, control_history(control, i));
-    if (is_leader) log_waiting(control, at);
+    if (is_leader) log_pipeline_problems(control, at);
+    if (is_leader) log_waiting(api, at);
     if (control->history_count > 0) api->history_seen = control_history(control, control->history_count - 1)->index;
 }

@@ -492,7 +492,8 @@ void view_topology(struct json_writer *w, const struct control *control, const s
 }
 
 /* ---- Migrations, history events and the scaling policy ---- */
-void view_migration(struct json_writer *w, const struct migration *migration, uint64_t wall_ms)
+void view_migration(struct json_writer *w, const struct control *control, const struct migration *migration,
+                    uint64_t wall_ms)
 {
     uint64_t end_ms = migration->finished_at_ms != 0 ? migration->finished_at_ms : wall_ms;
     OWNED(text_builder) status = {0};
@@ -502,6 +503,7 @@ void view_migration(struct json_writer *w, const struct migration *migration, ui
     json_begin_object(w);
     json_field_cstr(w, "id", migration->id);
     json_field_cstr(w, "pipeline_name", migration->pipeline_name);
+    sharing_put_members(w, control_instance(control, migration->pipeline_id));
     json_field_cstr(w, "group_id", migration->group_id);
     json_field_cstr(w, "group_name", migration->group_name);
     json_field_cstr(w, "source_worker", migration->source_worker);

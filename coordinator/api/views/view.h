@@ -23,7 +23,8 @@ void view_conditions(struct json_writer *w, const struct instance *instance, con
 enum severity view_connector_conditions(struct json_writer *w, const struct control *control);
 /* Like view_connector_conditions, for files (file_conditions.h). */
 enum severity view_file_conditions(struct json_writer *w, const struct api *api);
-void view_migration(struct json_writer *w, const struct migration *migration, uint64_t wall_ms);
+void view_migration(struct json_writer *w, const struct control *control, const struct migration *migration,
+                    uint64_t wall_ms);
 void view_event(struct json_writer *w, const struct history_event *event);
 /* Omits the conditions of files if `api` is NULL. */
 void view_topology(struct json_writer *w, const struct control *control, const struct api *api);

@@ -326,8 +326,8 @@ static void refuse(const struct draft *draft)
         json_end_object(&w);
     }
     json_end_array(&w);
-    log_event(EVENT_EDIT_REFUSED, "path=%s actor=%s request_id=%s cause=%s", log_quote(req->path),
-              log_quote(req->actor), req->request_id, log_quote(message.data));
+    log_once(EVENT_EDIT_REFUSED, "path=%s actor=%s request_id=%s cause=%s", log_quote(req->path), log_quote(req->actor),
+             req->request_id, log_quote(message.data));
     request_fail_extra(req, 422, "check_failed", extra.data, "%sNothing was changed. " SKIP_HINT, message.data);
 }
 

@@ -139,8 +139,9 @@ static void describe_backup(struct text_builder *out, const struct backup_copy *
     char from[CLOCK_RFC3339_BYTES], to[CLOCK_RFC3339_BYTES];
     clock_format_rfc3339((int64_t)backup->taken_at_ms, from);
     clock_format_rfc3339((int64_t)now_ms, to);
+    if (out->length > 0 && !text_ends_with(text_builder_view(out), " ")) text_append_cstr(out, "; ");
     text_append_format(out,
-                       "; the pipeline continues from the backup, so inputs from %s to %s may be missing, "
+                       "the pipeline continues from the backup, so inputs from %s to %s may be missing, "
                        "and outputs may be repeated",
                        from, to);
 }
@@ -148,6 +149,9 @@ static void describe_backup(struct text_builder *out, const struct backup_copy *
 static void reset(struct change *change, struct instance *instance, const struct copies_wait *wait)
 {
     OWNED(text_builder) why = {0};
+    bool is_from_backup = copies_backup_is_newest(instance);
+    if (is_from_backup && wait->unreadable == NULL && instance->copies.damage == NULL)
+        text_append_cstr(&why, CONDITION_RESTORE_PREFIX);
     if (wait->unreadable != NULL)
         copies_wait_describe_obstacle(wait, &why);
     else if (wait->missing > 0)
@@ -155,7 +159,7 @@ static void reset(struct change *change, struct instance *instance, const struct
                            text_builder_cstr(&wait->names));
     else if (instance->copies.damage != NULL)
         text_append_cstr(&why, instance->copies.damage);
-    else
+    else if (!is_from_backup)
         text_append_cstr(&why, "no worker has a copy of the state that is known to be complete");
     if (wait->unreadable != NULL) text_append_cstr(&why, "; the file is kept as ID.journal.aside-N");
     const struct holder *best = holders_reset(change, instance);
@@ -205,7 +209,10 @@ static void keep_waiting(struct change *change, struct instance *instance, const
     bool may_resume = worker != NULL && worker_is_lost(worker) && copy_role_is(&instance->copies.primary, worker->id);
     copies_wait_describe(wait, &why);
     if (instance->status != INSTANCE_WAITING_FOR_STATE) {
-        history_add_instance(change, HISTORY_PLACEMENT_WAITING, instance, text_builder_cstr(&why));
+        OWNED(text_builder) event = {0};
+        bool is_expected = instance->copies.restored_from != NULL && wait->unreadable == NULL;
+        text_append_format(&event, "%s%s", is_expected ? CONDITION_RESTORE_PREFIX : "", text_builder_cstr(&why));
+        history_add_instance(change, HISTORY_PLACEMENT_WAITING, instance, text_builder_cstr(&event));
         if (!may_resume) fail_unplaced(change, instance, text_builder_cstr(&why));
     }
     instance_set_status(change, instance, INSTANCE_WAITING_FOR_STATE, text_builder_cstr(&why));

@@ -20,7 +20,6 @@ void health_on_assigned(struct instance *instance, bool is_same_program, uint64_
 {
     for (uint32_t i = 0; i < instance->conditions.count; i++) {
         struct condition_record *record = &instance->conditions.items[i];
-        record->has_cleared &= is_same_program;
         /* These describe one worker or one copy of the state. */
         bool is_local = record->type == CONDITION_JOURNAL_FAILED || record->type == CONDITION_STATE_AT_LIMIT ||
                         record->type == CONDITION_STANDBY_MISSING || record->type == CONDITION_DIRECTORY_MOVED;
@@ -89,7 +88,6 @@ static void apply_condition(struct change *change, const struct command_conditio
     record->drops_latest = report->drops_latest;
     if (!keeps_text) mem_replace(&record->fix, report->fix);
     record->is_active = report->is_active;
-    record->has_cleared |= !report->is_active;
     record->epoch = report->epoch;
     record->seq = report->seq;
     record->reported_count = report->count;

@@ -4,6 +4,7 @@
 
 #include "common/base/mem.h"
 #include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/sharing.h"
 #include "coordinator/control/state/snapshot_fields.h"
 
 static struct history_event *next_slot(struct control *c)
@@ -38,13 +39,17 @@ void history_add(struct change *change, enum history_kind kind, enum subject_typ
     };
 }
 
-static void write_detail(struct text_builder *out, const struct instance *instance)
+/* `instance` is `pipeline` itself or its carrier, and supplies the placement. */
+static void add_pipeline_event(struct change *change, enum history_kind kind, const struct instance *pipeline,
+                               const struct instance *instance, const char *why)
 {
-    struct json_writer w = json_writer_of(out);
+    OWNED(text_builder) subject = {0}, detail = {0};
+    struct json_writer w = json_writer_of(&detail);
+    text_append_format(&subject, "%s/%s", pipeline->group->name, pipeline->name);
     json_begin_object(&w);
-    json_field_cstr(&w, "group", instance->group->name);
-    json_field_cstr(&w, "pipeline", instance->name);
-    json_field_cstr(&w, "pipeline_id", instance->pipeline_id);
+    json_field_cstr(&w, "group", pipeline->group->name);
+    json_field_cstr(&w, "pipeline", pipeline->name);
+    json_field_cstr(&w, "pipeline_id", pipeline->pipeline_id);
     json_field_cstr(&w, "worker_id", instance->current.worker == NULL ? "" : instance->current.worker->id);
     json_field_u64(&w, "epoch", instance->current.epoch);
     if (instance->target.worker != NULL) {
@@ -52,25 +57,34 @@ static void write_detail(struct text_builder *out, const struct instance *instan
         json_field_u64(&w, "target_epoch", instance->target.epoch);
     }
     if (instance->standby.worker != NULL) json_field_cstr(&w, "standby_worker_id", instance->standby.worker->id);
-    json_field_u64(&w, "version", instance->version);
+    json_field_u64(&w, "version", pipeline->version);
     json_end_object(&w);
+    history_add(change, kind, SUBJECT_PIPELINE, text_builder_cstr(&subject), why, text_builder_cstr(&detail));
+}
+
+/* A member records its own errors, its first start, and its start after such an error. */
+static bool is_recorded_by_member(enum history_kind kind, const struct instance *member, const char *why)
+{
+    if (kind == HISTORY_PLACEMENT_FAILED) return text_is(text_of(member->logged_error), why);
+    bool is_start = kind == HISTORY_PLACEMENT_ASSIGNED || kind == HISTORY_PLACEMENT_RUNNING;
+    return is_start && (!member->sharing.has_started || member->logged_error != NULL);
 }
 
 void history_add_instance(struct change *change, enum history_kind kind, const struct instance *instance,
                           const char *why)
 {
-    struct text_builder subject = {0}, detail = {0};
-    text_append_format(&subject, "%s/%s", instance->group->name, instance->name);
-    write_detail(&detail, instance);
-    history_add(change, kind, SUBJECT_PIPELINE, text_builder_cstr(&subject), why, text_builder_cstr(&detail));
-    text_builder_free(&subject);
-    text_builder_free(&detail);
+    const struct instance *pipeline;
+    for (uint32_t at = 0; (pipeline = sharing_next_pipeline(instance, &at)) != NULL;)
+        if (pipeline == instance || !is_recorded_by_member(kind, pipeline, why))
+            add_pipeline_event(change, kind, pipeline, instance, why);
 }
 
 void history_add_error(struct change *change, enum history_kind kind, struct instance *instance, const char *why)
 {
     if (instance->logged_error != NULL && strcmp(instance->logged_error, why) == 0) return;
-    history_add_instance(change, kind, instance, why);
+    bool is_recorded_by_carrier =
+        kind == HISTORY_PLACEMENT_FAILED && text_is(text_of(instance_host(instance)->logged_error), why);
+    if (!is_recorded_by_carrier) history_add_instance(change, kind, instance, why);
     mem_replace(&instance->logged_error, why);
 }
 

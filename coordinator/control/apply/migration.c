@@ -11,16 +11,6 @@
 
 #define PRUNE_BATCH 1000u /* Records are evicted in batches because finding the oldest one scans deleted map slots. */
 
-/* Lists the pipelines that move with a carrier. */
-static void put_members(struct json_writer *w, const struct instance *carrier)
-{
-    const struct instance *member;
-    if (carrier == NULL || !instance_is_carrier(carrier)) return;
-    json_field_array(w, "members");
-    for (uint32_t at = 0; (member = sharing_next_pipeline(carrier, &at)) != NULL;) json_put_cstr(w, member->name);
-    json_end_array(w);
-}
-
 static void add_event(struct change *change, enum history_kind kind, const struct migration *migration, const char *why)
 {
     struct text_builder detail = {0};
@@ -29,7 +19,7 @@ static void add_event(struct change *change, enum history_kind kind, const struc
     json_field_cstr(&w, "group", migration->group_name);
     json_field_cstr(&w, "pipeline", migration->pipeline_name);
     json_field_cstr(&w, "pipeline_id", migration->pipeline_id);
-    if (kind == HISTORY_MIGRATION_STARTED) put_members(&w, control_instance(change->c, migration->pipeline_id));
+    sharing_put_members(&w, control_instance(change->c, migration->pipeline_id));
     json_field_cstr(&w, "source_worker", migration->source_worker);
     json_field_cstr(&w, "target_worker", migration->target_worker);
     json_field_u64(&w, "epoch", migration->epoch);
@@ -63,10 +53,11 @@ void migration_open(struct change *change, struct instance *instance, const char
     struct control *c = change->c;
     INVARIANT(instance->migration == NULL && instance->target.worker != NULL);
     if (id == NULL || map_get_cstr(&c->migrations, id) != NULL) return; /* The move proceeds without a record. */
+    const struct instance *first = sharing_next_pipeline(instance, &(uint32_t){0});
     struct migration *migration = mem_zalloc(sizeof *migration);
     *migration = (struct migration){
         .id = mem_strdup(id),
-        .pipeline_name = mem_strdup(instance->name),
+        .pipeline_name = mem_strdup(first == NULL ? "" : first->name),
         .group_id = mem_strdup(instance->group->id),
         .group_name = mem_strdup(instance->group->name),
         .pipeline_id = mem_strdup(instance->pipeline_id),

@@ -16,7 +16,10 @@ void waiting_begin(struct change *change, struct instance *instance, struct wait
     mem_replace(&waiting->error, report->error);
     mem_replace(&waiting->connector, report->connector);
     if (instance->logged_error != NULL || instance->handover == HANDOVER_PREPARING) return;
-    history_add_error(change, HISTORY_PLACEMENT_WAITING, instance, report->error);
+    if (instance_is_carrier(instance)) /* Its members report the same wait. */
+        mem_replace(&instance->logged_error, report->error);
+    else
+        history_add_error(change, HISTORY_PLACEMENT_WAITING, instance, report->error);
 }
 
 void waiting_end(struct waiting *waiting)

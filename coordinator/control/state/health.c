@@ -4,11 +4,13 @@
 #include <stdio.h>
 
 #include "common/base/mem.h"
+#include "coordinator/control/state/copies.h"
 #include "coordinator/control/state/dependencies.h"
 #include "coordinator/control/state/state_internal.h"
 
 #define UPDATE_MS 5000u /* A new count or cause of a visible condition is committed at most once per period. */
 #define START_GRACE_MS 10000u
+#define RESTORE_GRACE_MS 180000u /* Exceeds the default wait for state. */
 #define STANDBY_GRACE_MS 3000u
 #define SYNC_GRACE_MS 15000u /* Time without an in-sync standby, over all attempts, that degrades a pipeline. */
 #define FAILURE_FIX "correct that problem, for example by freeing disk space, or start another worker"
@@ -77,20 +79,6 @@ static const struct condition_record *broker_record(const struct instance *insta
     return NULL;
 }
 
-/* Drops are attributed to an instance only if no other instance can be affected by them. */
-static bool belongs_to_connector(const struct control *c, const struct instance *instance, enum condition_type type,
-                                 uint64_t wall_ms)
-{
-    const struct condition_record *own = broker_record(instance, type, wall_ms);
-    if (own == NULL) return false;
-    if (type != CONDITION_BROKER_DROPS) return true;
-    MAP_EACH (entry, &c->instances) {
-        const struct condition_record *other = broker_record(entry->value, type, wall_ms);
-        if (entry->value != instance && other != NULL && strcmp(other->cause, own->cause) == 0) return true;
-    }
-    return false;
-}
-
 static const enum condition_type broker_types[] = {CONDITION_BROKER_DROPS, CONDITION_LOSS_UNDETECTABLE};
 
 static struct connector_condition *connector_condition_of(struct connector_health *health,
@@ -122,9 +110,10 @@ struct connector_health health_of_connectors(const struct control *c, uint64_t w
 {
     struct connector_health health = {0};
     for (size_t i = 0; i < ARRAY_COUNT(broker_types); i++)
-        MAP_EACH (entry, &c->instances)
-            if (belongs_to_connector(c, entry->value, broker_types[i], wall_ms))
-                add_to_connector(&health, entry->value, broker_record(entry->value, broker_types[i], wall_ms));
+        MAP_EACH (entry, &c->instances) {
+            const struct condition_record *record = broker_record(entry->value, broker_types[i], wall_ms);
+            if (record != NULL) add_to_connector(&health, entry->value, record);
+        }
     return health;
 }
 
@@ -155,10 +144,22 @@ static void add(struct instance_health *health, enum condition_type type, uint64
     health->conditions[type] = (struct health_condition){.is_present = true, .since_ms = since_ms, .cause = cause};
 }
 
+/* True while the instance waits for its state as expected after a restore, so that no action is needed. */
+static bool is_restoring(const struct control *c, const struct instance *instance, uint64_t wall_ms)
+{
+    const struct instance *host = instance_host(instance);
+    if (!instance_awaits_restore(host)) return false;
+    OWNED(copies_wait) wait = copies_wait_of(c, host);
+    bool may_lose_all = wait.missing > 0 && host->copies.backup.parts == 0;
+    return wait.unreadable == NULL && wall_ms < host->since_ms + (may_lose_all ? START_GRACE_MS : RESTORE_GRACE_MS);
+}
+
 /* Returns CONDITION_TYPES if the placement has no condition. */
-static enum condition_type placement_condition(const struct instance *instance, bool has_reason, uint64_t wall_ms)
+static enum condition_type placement_condition(const struct control *c, const struct instance *instance,
+                                               bool has_reason, uint64_t wall_ms)
 {
     if (instance->status == INSTANCE_QUARANTINED) return CONDITION_QUARANTINED;
+    if (is_restoring(c, instance, wall_ms)) return CONDITION_RESTORING;
     if (instance->status == INSTANCE_WAITING_FOR_STATE) return CONDITION_WAITING_FOR_STATE;
     if (instance->status == INSTANCE_FAILED) return CONDITION_NOT_RUNNING;
     if (instance->status == INSTANCE_STOPPED) return CONDITION_TYPES;
@@ -207,15 +208,17 @@ static void add_standby(struct instance_health *health, const struct control *c,
     }
 }
 
-/* A worker cannot distinguish a wrong event type from a rare one. The type is rare if it arrived in an earlier epoch.
- */
-static void excuse_rare_type(struct instance_health *health, const struct instance *instance)
+/* After a restart, a worker cannot distinguish a vanished field from one that never appeared. */
+static void keep_vanished_field(struct instance_health *health, const struct instance *instance)
 {
-    struct health_condition *all = health->conditions, *unrouted = &all[CONDITION_INPUTS_UNROUTED];
-    if (!unrouted->is_present || !health_record(instance, CONDITION_INPUTS_UNROUTED)->has_cleared) return;
-    add(health, CONDITION_NO_INPUT, unrouted->since_ms, unrouted->cause);
-    unrouted->is_present = false;
-    all[CONDITION_INPUTS_UNUSABLE].is_present &= all[CONDITION_INPUTS_REJECTED].is_present;
+    static const enum condition_type guesses[] = {CONDITION_FIELD_MISSPELLED, CONDITION_FIELD_MISSING};
+    const struct condition_record *vanished = health_record(instance, CONDITION_FIELD_MISMATCH);
+    for (size_t i = 0; vanished != NULL && vanished->is_active && i < ARRAY_COUNT(guesses); i++) {
+        struct health_condition *guess = &health->conditions[guesses[i]];
+        if (!guess->is_present || !text_equal(text_of(guess->cause), text_of(vanished->cause))) continue;
+        add(health, CONDITION_FIELD_MISMATCH, vanished->since_ms, vanished->cause);
+        guess->is_present = false;
+    }
 }
 
 /* Adds the conditions of a member's feed. The member's own description of a condition takes precedence. */
@@ -287,10 +290,10 @@ void health_of_instance(const struct control *c, const struct instance *instance
             health_is_present(record, epoch, wall_ms), record->since_ms, record->count, record->cause, record->fix};
     }
     if (instance->deletion == DELETION_STARTED) add(out, CONDITION_DELETING, instance->group->updated_at_ms, NULL);
-    excuse_rare_type(out, instance);
+    keep_vanished_field(out, instance);
     excuse_expected_types(out, instance);
     const char *reason = health_placement_reason(instance);
-    enum condition_type placement = placement_condition(instance, reason != NULL, wall_ms);
+    enum condition_type placement = placement_condition(c, instance, reason != NULL, wall_ms);
     /* The worker's own report of a backlog takes a few seconds to arrive, but has the details. */
     if (placement != CONDITION_TYPES && (placement != CONDITION_SINK_BACKLOG || !out->conditions[placement].is_present))
         add(out, placement, instance->since_ms, reason != NULL ? reason : instance->logged_error);
@@ -308,9 +311,7 @@ void health_of_instance(const struct control *c, const struct instance *instance
     else
         add_standby(out, c, instance, wall_ms);
     add_blocked_standby(out, instance);
-    for (size_t i = 0; i < ARRAY_COUNT(broker_types); i++)
-        if (belongs_to_connector(c, instance, broker_types[i], wall_ms))
-            out->conditions[broker_types[i]].is_present = false;
+    for (size_t i = 0; i < ARRAY_COUNT(broker_types); i++) out->conditions[broker_types[i]].is_present = false;
     for (enum condition_type type = 0; type < CONDITION_TYPES; type++)
         if (out->conditions[type].is_present && condition_def(type).severity > out->worst)
             out->worst = condition_def(type).severity;

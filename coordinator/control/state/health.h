@@ -18,7 +18,7 @@ struct instance_health {
     char ignored[256]; /* Storage for the cause of CONDITION_INPUTS_IGNORED. */
 };
 
-/* A condition of a broker that is not attributed to one pipeline. The pointers are valid until the next apply. */
+/* A condition of a broker that cannot be attributed to a pipeline. The pointers are valid until the next apply. */
 struct connector_condition {
     enum condition_type type;
     struct text connector; /* The name. */

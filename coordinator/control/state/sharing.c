@@ -3,6 +3,7 @@
 
 #include "common/base/mem.h"
 #include "common/catalog/connector_type.h"
+#include "common/model/run_assignment.h"
 
 #define FILTERS_MAX 256u /* A program cannot have more streams. */
 #define NAME_BYTES_MAX 120 /* The part of a carrier's name that is taken from the spec. */
@@ -18,6 +19,15 @@ struct instance *sharing_next_pipeline(const struct instance *host, uint32_t *at
         if (member->sharing.carrier == host) return member;
     }
     return NULL;
+}
+
+void sharing_put_members(struct json_writer *w, const struct instance *host)
+{
+    const struct instance *member;
+    if (host == NULL || !instance_is_carrier(host)) return;
+    json_field_array(w, "members");
+    for (uint32_t at = 0; (member = sharing_next_pipeline(host, &at)) != NULL;) json_put_cstr(w, member->name);
+    json_end_array(w);
 }
 
 bool sharing_has_volatile_inputs(const struct instance *host)
@@ -215,10 +225,7 @@ struct program_copy *sharing_carrier_program(const struct control *c, const stru
     /* Removed members come last. A feed that has no others still follows its connector, so that they can drain. */
     const struct spec_pipeline *model = desired_spec(first) != NULL ? desired_spec(first) : instance_spec(first);
     OWNED(text_builder) name = {0}, source = {0};
-    if (model->feed_name != NULL)
-        text_append_format(&name, "feed:%.*s", NAME_BYTES_MAX, model->feed_name);
-    else
-        text_append_format(&name, "%.*s+others", NAME_BYTES_MAX, model->name);
+    text_append_format(&name, "%.*s" RUN_CARRIER_SUFFIX, NAME_BYTES_MAX, model->name);
     append_source(&source, carrier, &model->reads);
     struct spec_pipeline pipeline = {.name = name.data,
                                      .source = source.data,

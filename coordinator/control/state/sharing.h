@@ -2,14 +2,18 @@
  *
  * A carrier is a hidden instance with a generated program. It has the broker session, the state copies, the standby and
  * the placement. Its members are the user's pipelines. They run wherever the carrier runs. A pipeline without a
- * carrier is a solo. An instance never changes between these three roles. */
+ * carrier is a solo. An instance never changes between these three roles. Users never see a carrier's name, so its
+ * events and conditions are reported for its members. */
 #pragma once
 
+#include "common/json/value.h"
 #include "coordinator/control/state/state.h"
 
 /* Iterates over the user's pipelines that an entry of a worker's lists stands for: the members of a carrier, or else
  * the instance itself. Start with *at = 0. Returns NULL at the end. */
 struct instance *sharing_next_pipeline(const struct instance *host, uint32_t *at);
+/* Writes the names of a carrier's pipelines as the field "members". Writes nothing for NULL or a solo. */
+void sharing_put_members(struct json_writer *w, const struct instance *host);
 /* True if a move of the solo or carrier can lose inputs, because of a clean session or QoS 0. */
 bool sharing_has_volatile_inputs(const struct instance *host);
 uint32_t sharing_count_pipelines(const struct worker *worker); /* Counts the members in place of each carrier. */

@@ -247,7 +247,6 @@ static const struct fields *condition_fields(void)
         U64_FIELD(reported_ms),
         U64_FIELD(drops_latest),
         U64_FIELD(retained_until_ms),
-        BOOL_FIELD(has_cleared),
         BOOL_FIELD(is_active),
     };
     static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};

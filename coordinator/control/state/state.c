@@ -176,10 +176,19 @@ static bool is_pause_confirmed(const struct group *group)
     return true;
 }
 
+bool control_is_one_machine(const struct control *c)
+{
+    return c->members_count <= 1 && c->workers.count <= 1;
+}
+
 enum group_status group_status(const struct group *group)
 {
     uint32_t counts[ARRAY_COUNT(group->status_counts)] = {0};
-    for (uint32_t i = 0; i < group->instances.count; i++) counts[instance_shown_status(group->instances.items[i])]++;
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        counts[instance_awaits_restore(instance_host(instance)) ? INSTANCE_DEPLOYING
+                                                                : instance_shown_status(instance)]++;
+    }
     if (group->paused_at_ms != 0 && is_pause_confirmed(group)) return GROUP_PAUSED;
     if (counts[INSTANCE_DEPLOYING] + counts[INSTANCE_MIGRATING] > 0) return GROUP_DEPLOYING;
     if (counts[INSTANCE_RUNNING] + counts[INSTANCE_STOPPED] == group->instances.count && group_is_resharding(group))

@@ -228,7 +228,6 @@ struct condition_record { /* A stored health condition. See health.h. */
     uint64_t since_ms;
     uint64_t count; /* Unacknowledged occurrences. */
     char *cause, *fix; /* May be NULL. */
-    bool has_cleared; /* A worker has reported the end of the condition since the last update. */
     uint64_t retained_until_ms; /* 0 until a later epoch is assigned. See health_on_assigned. */
     /* The remaining members describe the last applied struct condition_report. */
     uint64_t epoch, seq, reported_count, reported_ms, drops_latest;
@@ -518,6 +517,9 @@ const struct history_event *control_history(const struct control *c, uint32_t at
 
 /* ---- Derived views ---- */
 enum group_status group_status(const struct group *group);
+/* True if the cluster has at most one coordinator and one worker, counting those that are down. Views for users then
+ * omit placement and failover. */
+bool control_is_one_machine(const struct control *c);
 const struct spec_pipeline *instance_spec(const struct instance *instance);
 /* Out-of-memory crashes that lead to quarantine, and the run time that resets the count (see quarantine.c). */
 #define QUARANTINE_OOM_COUNT 2u
@@ -527,6 +529,11 @@ static inline bool instance_crash_is_new(const struct instance *instance, uint64
 {
     return epoch > instance->cleared_epoch && epoch <= instance->last_epoch && epoch != instance->crashed_epoch &&
            instance->status != INSTANCE_QUARANTINED && instance->status != INSTANCE_STOPPED;
+}
+/* True if a solo or carrier waits for its state for the first time since a backup was restored. */
+static inline bool instance_awaits_restore(const struct instance *host)
+{
+    return host->status == INSTANCE_WAITING_FOR_STATE && host->copies.restored_from != NULL;
 }
 /* True if the instance is in quarantine, either paused or stopped. */
 static inline bool instance_is_quarantined(const struct instance *instance)

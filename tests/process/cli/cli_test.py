@@ -233,7 +233,8 @@ def test_apply_reports_the_result_of_an_update(single):
         result.stderr
         == "perun: group h, pipeline p: Deploying: no ready worker has free capacity and the required labels\n"
     )
-    row = next(line for line in perun(single, "get", "pipelines").stdout.split("\n") if line.startswith("h/p "))
+    rows = perun(single, "get", "pipelines", "-o", "wide").stdout.splitlines()
+    row = next(line for line in rows if line.startswith("h/p "))
     assert row.split(maxsplit=5)[1:] == [
         "(unplaced)",
         "Deploying",
@@ -458,7 +459,7 @@ def test_apply_reports_a_state_reset_and_drain_reports_remaining_pipelines(singl
         "the pipeline to report state",
     )
     ending = " none: only one worker  healthy "
-    wait_until(lambda: ending in perun(single, "get", "pipelines").stdout, 30, ending)
+    wait_until(lambda: ending in perun(single, "get", "pipelines", "-o", "wide").stdout, 30, ending)
     result = apply(60)
     assert (result.returncode, result.stdout) == (
         0,

@@ -301,7 +301,7 @@ def test_watch_applies_edits_and_keeps_state_through_bad_ones(tmp_path, plant):
         save(site, plant.site / "more/beat.vpl", None, "group more has no files in site and is kept")
 
 
-def test_the_terminal_has_one_audit_line_for_each_edit_and_read(tmp_path, plant):
+def test_the_audit_file_has_one_line_for_each_edit_and_read(tmp_path, plant):
     with RunProcess(tmp_path, "site", "--watch") as site:
         save(site, plant.site / "total.vpl", scaled(10), "pipeline total: updated")
         save(site, plant.site / "notes.vpl", "stream = (", "keeps its previous version")  # Sends the group unchanged.
@@ -310,7 +310,10 @@ def test_the_terminal_has_one_audit_line_for_each_edit_and_read(tmp_path, plant)
         assert site.api.post("pipeline-groups/site/pause", {}, headers={"x-api-key": "0" * 64}).status == 200
         assert site.terminate() == 0
     who = "actor=anonymous address=127.0.0.1"
-    assert [line.split(" info: audit ")[1] for line in site.lines if " audit" in line] == [
+    assert not [line for line in site.lines if "audit" in line]
+    lines = (plant.site / ".perun/audit.log").read_text().splitlines()
+    by_clients = [line for line in lines if " actor=coordinator " not in line]
+    assert [line.split(" security event ")[1].split(" method=")[0] for line in by_clients] == [
         f"category=write action=connector_create object=plant {who} via=files result=ok status=201",
         f"category=write action=group_put object=site {who} via=files result=ok status=201",
         f"category=write action=group_put object=site {who} via=files result=ok status=200",

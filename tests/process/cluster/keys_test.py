@@ -107,6 +107,9 @@ def test_expired_keys_close_the_api_until_the_clock_is_corrected(tmp_path):
         (tmp_path / "rewind").touch()
         wait_status(node, "boss", 200)
         wait_cause(node, "key 'ann' expires at")
+        write(tmp_path / "keys", {**ADMIN, "name": "ann", "expires": in_seconds(20 * 86400)})
+        wait_until(lambda: node.api.get("conditions").json["health"] == "healthy", what="the warning to end")
+        assert [c["type"] for c in node.api.get("conditions").json["conditions"]] == ["keys_expiring"]
 
 
 def test_revoked_workers_lose_their_pipelines_and_return_without_loss(tmp_path):

@@ -160,9 +160,21 @@ class Rule(contextlib.ExitStack):
         found = self.cluster.api().get("conditions").json["conditions"]
         return [c for c in found if c["type"] == kind and c["pipeline"] is None]
 
-    def assert_never_unhealthy(self):
+    def expect_drops(self, broker, count):
+        """The drops belong to the connector, although it has only one pipeline."""
+
+        def reported():
+            return [(c["cause"], c["count"]) for c in self.connector_conditions("broker_drops")]
+
+        wait_until(lambda: reported() == [(f"connector mq: 127.0.0.1:{broker.port}", count)], 60, "drops", every=0.5)
+        assert "broker_drops" not in str(self.placement()) and not self.has_logged("type=broker_drops")
+
+    def has_logged(self, text):
         lines = [line for worker in self.cluster.workers for line in worker.process.lines]
-        assert [line for line in lines if " condition_raised " in line and f"{self.name}/p" in line] == []
+        return [line for line in lines if text in line and f"{self.name}/p" in line]
+
+    def assert_never_unhealthy(self):
+        assert self.has_logged(" condition_raised ") == []
         assert self.placement()["health"] == "healthy"
 
 
@@ -206,24 +218,12 @@ def unrouted(rule):
     rule.deploy(FROM + TO)
     rule.publish({"event_type": "Other"})
     rule.expect("inputs_unrouted", "but received Other")
-    rule.expect("inputs_unusable")
     rule.publish({"event_type": "E"})
-    rule.expect_cleared("inputs_unrouted", "inputs_unusable")
-    rule.cli("reset-state", f"{rule.name}/p", "--yes")  # Starts a new epoch.
-    rule.expect("no_input", "but received Other", meanwhile=lambda: rule.publish({"event_type": "Other"}))
+    rule.expect_cleared("inputs_unrouted")
     rule.expect("inputs_ignored", "type Other")
+    rule.assert_never_unhealthy()
     rule.deploy(FROM.replace(")", ', type: "event_type")') + TO)
     rule.expect_cleared("inputs_ignored")
-
-
-@scenario
-def changed_type(rule):
-    rule.deploy(FROM + TO)
-    rule.publish(*[{"event_type": "E"}] * 20, "{")
-    rule.expect("inputs_rejected")  # A health check has seen the inputs.
-    rule.expect("inputs_unusable", "has changed", meanwhile=lambda: rule.publish(*[{"event_type": "New"}] * 10))
-    rule.publish({"event_type": "E"})
-    rule.expect_cleared("inputs_unusable")
 
 
 @scenario
@@ -249,6 +249,7 @@ def misspelled(rule):
     rule.expect("field_misspelled", "`ENERGY.Power`")
     rule.publish({"power": 1})
     rule.expect_cleared("field_misspelled")
+    rule.assert_never_unhealthy()
 
 
 @scenario
@@ -258,6 +259,10 @@ def renamed_field(rule):
     rule.expect("inputs_rejected")  # A health check has seen the inputs.
     cause = "stream S reads `level`, but the events have `Level`"
     rule.expect("field_mismatch", cause, meanwhile=lambda: rule.publish({"Level": 50}), timeout_s=180)
+    rule.cli("reset-state", f"{rule.name}/p", "--yes")  # The new epoch has never seen the field.
+    rule.publish(*[{"Level": 50}] * 3)
+    wait_until(lambda: rule.has_logged("type=field_misspelled"), 60, "the guess", every=0.5)
+    rule.expect("field_mismatch", cause)
     rule.publish({"level": 50})
     rule.expect_cleared("field_mismatch")
 
@@ -271,6 +276,7 @@ def silent_source(rule):
     rule.expect("source_silent", "silent_source/in", timeout_s=180)
     rule.publish({})
     rule.expect_cleared("source_silent")
+    rule.assert_never_unhealthy()
 
 
 @scenario
@@ -293,6 +299,7 @@ def no_key(rule):
     rule.expect("key_missing", "`k`")
     rule.publish({"v": "1", "k": 1})
     rule.expect_cleared("key_missing")
+    rule.assert_never_unhealthy()
 
 
 @scenario
@@ -448,6 +455,7 @@ def empty_table(rule):
     rule.expect("table_empty", "Limits")
     rule.publish({"k": 1}, topic="limit")
     rule.expect_cleared("table_empty")
+    rule.assert_never_unhealthy()
 
 
 @scenario
@@ -569,8 +577,7 @@ def small_queue(rule):
     worker.process.freeze()
     rule.publish(*[{}] * 1100)
     worker.process.thaw()
-    rule.expect("broker_drops", f":{broker.port}", 1100 - 20 - 1000)
-    rule.acknowledge("broker_drops")
+    rule.expect_drops(broker, 1100 - 20 - 1000)
 
 
 @scenario
@@ -585,8 +592,7 @@ def drops_before_the_first_reading(rule):
     broker.config.write_text(broker.config.read_text().replace("sys_interval 0", "sys_interval 1"))
     broker.process.signal(signal.SIGHUP)
     worker.process.thaw()
-    rule.expect("broker_drops", f":{broker.port}", 1100 - 20 - 1000)
-    rule.acknowledge("broker_drops")
+    rule.expect_drops(broker, 1100 - 20 - 1000)
 
 
 @scenario
@@ -613,6 +619,7 @@ def drops_of_several_pipelines(rule):
     assert re.search(r"^- +broker_drops ", rule.cli("get", "conditions"), re.M)
     rule.wait(lambda _: not reported(), "the acknowledgement", meanwhile=lambda: other.cli("acknowledge", other.name))
     assert "broker_drops" not in str(cluster.api().get("conditions").json)
+    rule.cleared.add("broker_drops")
 
 
 @scenario
@@ -641,7 +648,7 @@ def drops_without_a_worker(rule):
         rule.publish(*[{"k": 0}] * 1070)
         wait_until(lambda: int(subprocess.check_output(counter)) == total, 60, "the broker's statistics", every=0.5)
         worker.start()
-        rule.expect("broker_drops", f":{broker.port}", total)
+        rule.expect_drops(broker, total)
 
 
 @scenario
@@ -879,7 +886,8 @@ def test_every_condition_appears_and_clears():
     assert not errors, "\n".join(errors)
     of_files = {row for row in ROWS if row.startswith("file_")}  # See tests/process/cli/run_test.py.
     # See tests/process/cluster/keys_test.py.
-    of_files |= {row for row in ROWS if ROWS[row][0] == "keys_need_attention"}
+    of_files |= {row for row in ROWS if row.startswith("keys_") and row != "keys_collided"}
     of_files |= {"directory_moved"}  # See tests/process/cli/service_test.py.
+    of_files |= {"restoring"}  # See tests/process/cli/quiet_site_test.py.
     of_upgrades = {"program_outdated"}  # See tests/process/cluster/outdated_program_test.py.
     assert set().union(*(run.result() for run in runs)) == set(ROWS) - of_files - of_upgrades

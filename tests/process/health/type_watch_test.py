@@ -1,4 +1,4 @@
-"""Messages that a source drops for their event type degrade it, unless another stream of the group reads them."""
+"""Messages that a source drops for their event type are reported, unless another stream of the group reads them."""
 from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
 from tests.harness.sink_scene import SinkScene

@@ -26,7 +26,7 @@ class Scene(LogScene):
 
     def wait_missing(self, subject):
         def find():
-            return (found := self.conditions().get("inputs_unrouted")) and f'.{subject}"' in found["cause"] and found
+            return (found := self.conditions().get("shard_missing")) and f'.{subject}"' in found["cause"] and found
 
         return wait_until(find, 60, f"a report of {subject}", every=0.1)
 
@@ -58,7 +58,7 @@ def test_added_shards_read_the_records_since_the_deployment(scene):
     scene.set_shards("0.>", "9.>")
     assert [scene.follow_fix("1.k1"), scene.follow_fix("2.k2")] == ["1.>", "2.>"]
     scene.expect(range(3, 9))
-    wait_until(lambda: "inputs_unrouted" not in scene.conditions(), 30, "the condition to end")
+    wait_until(lambda: "shard_missing" not in scene.conditions(), 30, "the condition to end")
 
 
 @pytest.mark.parametrize(

@@ -97,16 +97,39 @@ static bool evaluate(struct condition *condition, enum condition_type type, uint
     UNREACHABLE();
 }
 
-static void log_change(const struct runner *runner, enum condition_type type, const struct condition *condition)
+static void log_raised(const struct runner *runner, enum condition_type type, const char *cause)
 {
     struct condition_def def = condition_def(type);
-    if (def.severity == SEVERITY_INFO || runner_is_closing(runner)) return;
-    if (type == CONDITION_INPUTS_IGNORED) return; /* The coordinators decide whether another pipeline reads them. */
-    if (condition->is_active)
-        log_event(EVENT_CONDITION_RAISED, "pipeline=%s type=%s cause=%s", log_quote(runner->label), def.name,
-                  log_quote(condition->cause == NULL ? def.problem : condition->cause));
-    else
+    bool may_be_mistake =
+        type == CONDITION_INPUTS_UNROUTED || type == CONDITION_FIELD_MISSPELLED || type == CONDITION_KEY_MISSING;
+    OWNED(text_builder) fields = {0};
+    text_append_format(&fields, "pipeline=%s type=%s cause=%s", log_quote(runner->label), def.name,
+                       log_quote(cause == NULL ? def.problem : cause));
+    if (type == CONDITION_BROKER_DROPS)
+        log_once(EVENT_BROKER_DROPS, "cause=%s", log_quote(cause));
+    else if (may_be_mistake)
+        log_once(EVENT_CONDITION_NOTED, "%s", fields.data);
+    else if (def.severity != SEVERITY_INFO && def.kind == CONDITION_KIND_ONGOING)
+        log_event(EVENT_CONDITION_RAISED, "%s", fields.data);
+    else if (def.severity != SEVERITY_INFO)
+        log_once(EVENT_CONDITION_RAISED, "%s", fields.data);
+}
+
+/* The end of a recurring condition is not logged, because a slow device would make the lines alternate. */
+static void log_change(const struct runner *runner, enum condition_type type, struct condition *condition)
+{
+    struct condition_def def = condition_def(type);
+    if (condition->is_active == condition->is_logged || runner_is_closing(runner)) return;
+    /* The coordinator logs a broker outage once for all pipelines. */
+    if (condition->is_active && type == CONDITION_SINK_BACKLOG && runner->data->health.reconnect_checks > 0) return;
+    condition->is_logged = condition->is_active;
+    if (condition->is_active) {
+        log_raised(runner, type, condition->cause);
+    } else if (def.severity != SEVERITY_INFO && def.kind == CONDITION_KIND_ONGOING) {
         log_event(EVENT_CONDITION_CLEARED, "pipeline=%s type=%s", log_quote(runner->label), def.name);
+        if (type == CONDITION_TABLE_INCOMPLETE) log_once_reset(EVENT_TABLE_REFRESH_FAILED, runner->label);
+        if (type == CONDITION_JOURNAL_FAILED) log_once_reset(EVENT_JOURNAL_FAILED, runner->label);
+    }
 }
 
 /* The coordinators need the readings even if this runner has counted no drops. */
@@ -138,7 +161,7 @@ void conditions_report(struct runner *runner, uint64_t inputs, uint64_t outputs)
         condition->count += condition->new_count;
         condition->new_count = 0;
         condition->is_observed = condition->is_changed = false;
-        if (condition->is_active != was_active) log_change(runner, type, condition);
+        log_change(runner, type, condition);
         if (condition->is_active != was_active || (is_reported(type, condition) && is_changed))
             send_change(runner, type, condition);
     }

@@ -19,6 +19,7 @@ struct condition {
     uint32_t hold; /* The streak after which a recurring condition may clear. */
     bool is_observed, is_changed; /* Since the last check. */
     bool has_recovered; /* An input or output has succeeded since the last occurrence. */
+    bool is_logged; /* The log has reported the condition since it became active. */
     bool is_active;
 };
 

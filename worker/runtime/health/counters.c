@@ -164,34 +164,34 @@ static void log_limits(struct runner *runner)
     uint64_t reached = c->errors_eval + c->outputs_dropped_topic + c->outputs_dropped_size + c->watermark_forced +
                        c->timer_periods_skipped + c->events_reduced + c->outputs_dropped_incomplete;
     if (!should_log(runner, &runner->data->limits_log, reached)) return;
-    log_event(EVENT_PIPELINE_ERROR,
-              "pipeline=%s evaluations=%" PRIu64 " outputs_without_topic=%" PRIu64 " outputs_too_large=%" PRIu64
-              " watermark_forced=%" PRIu64 " timer_periods_skipped=%" PRIu64 " events_reduced=%" PRIu64
-              " outputs_withheld=%" PRIu64 " fix=%s",
-              log_quote(runner->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size,
-              c->watermark_forced, c->timer_periods_skipped, c->events_reduced, c->outputs_dropped_incomplete,
-              log_quote("run perun trace to inspect the inputs"));
+    log_once(EVENT_PIPELINE_ERROR,
+             "pipeline=%s evaluations=%" PRIu64 " outputs_without_topic=%" PRIu64 " outputs_too_large=%" PRIu64
+             " watermark_forced=%" PRIu64 " timer_periods_skipped=%" PRIu64 " events_reduced=%" PRIu64
+             " outputs_withheld=%" PRIu64 " fix=%s",
+             log_quote(runner->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size,
+             c->watermark_forced, c->timer_periods_skipped, c->events_reduced, c->outputs_dropped_incomplete,
+             log_quote("run perun trace to inspect the inputs"));
 }
 
 static void log_budget(struct runner *runner)
 {
     if (!should_log(runner, &runner->data->budget_log, runner->data->rejected)) return;
-    log_event(EVENT_STATE_BUDGET_REACHED,
-              "pipeline=%s rejected=%" PRIu64 " state_bytes=%" PRIu64 " budget_bytes=%" PRIu64 " fix=%s",
-              log_quote(runner->label), runner->data->rejected, pipeline_memory_bytes(runner->pipeline),
-              pipeline_budget_bytes(runner->pipeline),
-              log_quote("raise state.budget, or use shorter windows or more replicas with a partition_key"));
+    log_once(EVENT_STATE_BUDGET_REACHED,
+             "pipeline=%s rejected=%" PRIu64 " state_bytes=%" PRIu64 " budget_bytes=%" PRIu64 " fix=%s",
+             log_quote(runner->label), runner->data->rejected, pipeline_memory_bytes(runner->pipeline),
+             pipeline_budget_bytes(runner->pipeline),
+             log_quote("raise state.budget, or use shorter windows or more replicas with a partition_key"));
 }
 
 static void log_discarded(struct runner *runner)
 {
     struct runner_data *data = runner->data;
     if (should_log(runner, &data->discard_log, data->outputs_discarded))
-        log_event(EVENT_OUTPUTS_DISCARDED, "pipeline=%s total=%" PRIu64 " cause=%s", log_quote(runner->label),
-                  data->outputs_discarded, log_quote(data->health.conditions[CONDITION_OUTPUTS_LOST].cause));
+        log_once(EVENT_OUTPUTS_DISCARDED, "pipeline=%s total=%" PRIu64 " cause=%s", log_quote(runner->label),
+                 data->outputs_discarded, log_quote(data->health.conditions[CONDITION_OUTPUTS_LOST].cause));
     if (should_log(runner, &data->input_discard_log, data->inputs_discarded))
-        log_event(EVENT_INPUTS_DISCARDED, "pipeline=%s total=%" PRIu64 " cause=%s", log_quote(runner->label),
-                  data->inputs_discarded, log_quote(data->health.conditions[CONDITION_INPUTS_LOST].cause));
+        log_once(EVENT_INPUTS_DISCARDED, "pipeline=%s total=%" PRIu64 " cause=%s", log_quote(runner->label),
+                 data->inputs_discarded, log_quote(data->health.conditions[CONDITION_INPUTS_LOST].cause));
 }
 
 static void log_dropped(struct runner *runner)
@@ -202,8 +202,8 @@ static void log_dropped(struct runner *runner)
     for (uint32_t i = 0; i < runner->channels_count; i++)
         if (atomic_load_explicit(&runner->channels[i]->shared.stats.messages_dropped, memory_order_relaxed) > 0)
             fix = runner->channels[i]->class->source->dropped_fix;
-    log_event(EVENT_INPUTS_DROPPED, "pipeline=%s inputs=%" PRIu64 " fix=%s", log_quote(runner->label), dropped,
-              log_quote(fix));
+    log_once(EVENT_INPUTS_DROPPED, "pipeline=%s inputs=%" PRIu64 " fix=%s", log_quote(runner->label), dropped,
+             log_quote(fix));
 }
 
 static void log_late_redeliveries(struct runner *runner)
@@ -212,17 +212,17 @@ static void log_late_redeliveries(struct runner *runner)
     for (uint32_t i = 0; i < runner->channels_count; i++)
         count += atomic_load_explicit(&runner->channels[i]->shared.stats.late_redeliveries, memory_order_relaxed);
     if (!should_log(runner, &runner->data->redelivery_log, count)) return;
-    log_event(EVENT_LATE_REDELIVERY, "pipeline=%s inputs=%" PRIu64 " fix=%s", log_quote(runner->label), count,
-              log_quote("use a broker that redelivers as soon as a client reconnects"));
+    log_once(EVENT_LATE_REDELIVERY, "pipeline=%s inputs=%" PRIu64 " fix=%s", log_quote(runner->label), count,
+             log_quote("use a broker that redelivers as soon as a client reconnects"));
 }
 
 static void log_late(struct runner *runner)
 {
     const struct pipeline_counters *c = pipeline_counters(runner->pipeline);
     if (!should_log(runner, &runner->data->late_log, c->events_late)) return;
-    log_event(EVENT_EVENTS_LATE, "pipeline=%s events=%" PRIu64 " last_late_by_ms=%" PRIu64 " last_topic=%s fix=%s",
-              log_quote(runner->label), c->events_late, c->last_late_by_ms, log_quote(runner->data->late_topic),
-              log_quote("increase allowed_lateness, or correct the device's clock"));
+    log_once(EVENT_EVENTS_LATE, "pipeline=%s events=%" PRIu64 " last_late_by_ms=%" PRIu64 " last_topic=%s fix=%s",
+             log_quote(runner->label), c->events_late, c->last_late_by_ms, log_quote(runner->data->late_topic),
+             log_quote("increase allowed_lateness, or correct the device's clock"));
 }
 
 static void log_time_problems(struct runner *runner)
@@ -230,9 +230,9 @@ static void log_time_problems(struct runner *runner)
     for (uint32_t kind = 0; kind < TIME_PROBLEM_KINDS; kind++) {
         struct time_problem *problem = &runner->data->time_problems.of[kind];
         if (!problem->has_sample || !should_log(runner, &runner->data->time_logs[kind], problem->count)) continue;
-        log_event(EVENT_EVENT_TIME_INVALID, "pipeline=%s events=%" PRIu64 " topic=%s cause=%s fix=%s",
-                  log_quote(runner->label), problem->count, log_quote(problem->topic), log_quote(problem->cause),
-                  log_quote(problem->fix));
+        log_once(EVENT_EVENT_TIME_INVALID, "pipeline=%s events=%" PRIu64 " topic=%s cause=%s fix=%s",
+                 log_quote(runner->label), problem->count, log_quote(problem->topic), log_quote(problem->cause),
+                 log_quote(problem->fix));
         problem->has_sample = false;
     }
 }
@@ -244,9 +244,9 @@ static void log_mistyped(struct runner *runner)
     for (uint32_t i = 0, lines = 0; i < pipeline_operators_count(runner->pipeline) && lines < OPERATOR_LINES_MAX; i++) {
         struct pipeline_operator op = pipeline_operator(runner->pipeline, i);
         if (op.mistyped == 0) continue;
-        log_event(EVENT_VALUES_MISTYPED, "pipeline=%s stream=%.*s operator=%s line=%u values=%" PRIu64 " fix=%s",
-                  log_quote(runner->label), TEXT_ARGS(op.stream), op.name, op.line, op.mistyped,
-                  log_quote(op.mistyped_fix));
+        log_once(EVENT_VALUES_MISTYPED, "pipeline=%s stream=%.*s operator=%s line=%u values=%" PRIu64 " fix=%s",
+                 log_quote(runner->label), TEXT_ARGS(op.stream), op.name, op.line, op.mistyped,
+                 log_quote(op.mistyped_fix));
         lines++;
     }
 }
@@ -259,8 +259,8 @@ static void log_expired(struct runner *runner)
     for (uint32_t i = 0, lines = 0; i < pipeline_operators_count(pipeline) && lines < OPERATOR_LINES_MAX; i++) {
         struct pipeline_operator op = pipeline_operator(pipeline, i);
         if (op.expired == 0) continue;
-        log_event(EVENT_VALUES_EXPIRED, "pipeline=%s stream=%.*s line=%u values=%" PRIu64 " fix=%s",
-                  log_quote(runner->label), TEXT_ARGS(op.stream), op.line, op.expired, log_quote(PIPELINE_EXPIRED_FIX));
+        log_once(EVENT_VALUES_EXPIRED, "pipeline=%s stream=%.*s line=%u values=%" PRIu64 " fix=%s",
+                 log_quote(runner->label), TEXT_ARGS(op.stream), op.line, op.expired, log_quote(PIPELINE_EXPIRED_FIX));
         lines++;
     }
 }
@@ -273,9 +273,9 @@ static void log_impossible_rises(struct runner *runner)
     for (uint32_t i = 0, lines = 0; i < pipeline_operators_count(pipeline) && lines < OPERATOR_LINES_MAX; i++) {
         struct pipeline_operator op = pipeline_operator(pipeline, i);
         if (op.impossible_rises == 0) continue;
-        log_event(EVENT_IMPOSSIBLE_RISES, "pipeline=%s stream=%.*s line=%u readings=%" PRIu64 " fix=%s",
-                  log_quote(runner->label), TEXT_ARGS(op.stream), op.line, op.impossible_rises,
-                  log_quote(PIPELINE_IMPOSSIBLE_RISES_FIX));
+        log_once(EVENT_IMPOSSIBLE_RISES, "pipeline=%s stream=%.*s line=%u readings=%" PRIu64 " fix=%s",
+                 log_quote(runner->label), TEXT_ARGS(op.stream), op.line, op.impossible_rises,
+                 log_quote(PIPELINE_IMPOSSIBLE_RISES_FIX));
         lines++;
     }
 }
@@ -289,8 +289,8 @@ static void log_tap_overflows(struct runner *runner)
     for (uint32_t i = 0; i < program->metrics_count; i++) {
         uint64_t count = rule_metrics_overflows(runner->pipeline, i);
         if (count > 0)
-            log_event(EVENT_TAP_OVERFLOW, "pipeline=%s metric=%s events=%" PRIu64 " fix=%s", log_quote(runner->label),
-                      program->metrics[i].name, count, log_quote(RULE_METRICS_OVERFLOW_FIX));
+            log_once(EVENT_TAP_OVERFLOW, "pipeline=%s metric=%s events=%" PRIu64 " fix=%s", log_quote(runner->label),
+                     program->metrics[i].name, count, log_quote(RULE_METRICS_OVERFLOW_FIX));
     }
 }
 
@@ -302,10 +302,10 @@ static void log_mismatches(struct runner *runner)
         text_append(&filter, found.filter);
         text_append(&received, found.received);
         program_append_type_fix(&fix, found.stream, found.received);
-        log_event(EVENT_TYPE_MISMATCH, "pipeline=%s stream=%.*s topic=%s expected=%.*s received=%s fix=%s",
-                  log_quote(runner->label), TEXT_ARGS(found.stream), log_quote(text_builder_cstr(&filter)),
-                  TEXT_ARGS(found.expected), log_quote(text_builder_cstr(&received)),
-                  log_quote(text_builder_cstr(&fix)));
+        log_once(EVENT_TYPE_MISMATCH, "pipeline=%s stream=%.*s topic=%s expected=%.*s received=%s fix=%s",
+                 log_quote(runner->label), TEXT_ARGS(found.stream), log_quote(text_builder_cstr(&filter)),
+                 TEXT_ARGS(found.expected), log_quote(text_builder_cstr(&received)),
+                 log_quote(text_builder_cstr(&fix)));
     }
 }
 

@@ -40,6 +40,7 @@
 #define LIMITING_SYNC_MS 10u /* A faster sync is not named as the reason for a full window. */
 #define FULL_WINDOW_MS (CHECK_MS / 2) /* Per check. */
 #define INVALID_STREAK 10u
+#define FIRST_INVALID_STREAK 3u /* Before the first valid input. */
 #define IGNORED_TYPE_CHECKS (600000u / CHECK_MS) /* How long a dropped event type is reported. */
 #define WATERMARK_INPUT_CHECKS 3u /* A single out-of-order event does not indicate a stalled watermark. */
 #define STATE_LIMIT_PERCENT 85u /* New keys are rejected at 90%. */
@@ -236,9 +237,12 @@ static void check_source(struct channel *channel, struct flow *flow)
 static struct flow check_channels(struct runner *runner)
 {
     struct flow flow = {0};
+    if (runner->data->health.reconnect_checks > 0) runner->data->health.reconnect_checks--;
     for (uint32_t i = 0; i < runner->channels_count; i++) {
         struct channel *channel = runner->channels[i];
         if (!runner_is_closing(runner)) channel_finish_retired(channel);
+        if (channel->has_inputs && !channel->is_retired && channel->data->phase != CHANNEL_READY)
+            runner->data->health.reconnect_checks = SUSTAINED_CHECKS;
         if (channel->is_fed && channel->data->load.error != NULL)
             observe_channel(channel, CONDITION_TABLE_INCOMPLETE, channel->data->load.error, NULL);
         if (channel->data->connection == NULL || (channel->is_retired && !channel_has_queued_outputs(channel)))
@@ -462,37 +466,17 @@ static void check_fields(struct runner *runner)
     value_watch_sample(runner->pipeline);
 }
 
-/* Once an input has been usable, unrouted inputs prove nothing, because the expected event type may just be rare. */
+/* An input of another event type is valid, because the expected type may just be rare. */
 static void check_usable(struct runner *runner, const struct pipeline_counters *now)
 {
     struct health *health = &runner->data->health;
     const struct pipeline_counters *last = &health->counters;
     uint64_t invalid = now->events_rejected + now->events_failed - last->events_rejected - last->events_failed;
-    uint64_t unusable = invalid + now->events_unrouted - last->events_unrouted;
-    bool is_usable = now->events_in - last->events_in > unusable;
+    bool is_usable = now->events_in - last->events_in > invalid;
     health->has_usable_input |= is_usable;
     health->invalid_streak = is_usable ? 0 : health->invalid_streak + invalid;
-    health->unusable_streak = is_usable ? 0 : health->unusable_streak + unusable;
-    if (health->has_usable_input ? health->invalid_streak >= INVALID_STREAK : health->unusable_streak > 0)
-        condition_observe(runner, CONDITION_INPUTS_UNUSABLE, NULL, "%s",
-                          health->invalid_streak > 0 ? "the inputs are invalid or exceed a limit"
-                                                     : "no stream reads their event type");
-}
-
-/* Detects devices that always sent the expected event type and now send only others. */
-static void check_type_change(struct runner *runner, const struct pipeline_counters *now)
-{
-    struct health *health = &runner->data->health;
-    const struct pipeline_counters *last = &health->counters;
-    uint64_t unrouted = now->events_unrouted - last->events_unrouted;
-    uint64_t others =
-        now->events_rejected + now->events_for_other_replicas - last->events_rejected - last->events_for_other_replicas;
-    uint64_t routed = now->events_in - last->events_in - others - unrouted;
-    health->has_mixed_types |= routed > 0 && health->unrouted > 0;
-    health->routed += unrouted == 0 ? routed : 0;
-    health->unrouted += routed == 0 ? unrouted : 0;
-    if (!health->has_mixed_types && health->routed >= INVALID_STREAK && health->unrouted >= INVALID_STREAK)
-        condition_observe(runner, CONDITION_INPUTS_UNUSABLE, NULL, "the event type of the inputs has changed");
+    if (health->invalid_streak >= (health->has_usable_input ? INVALID_STREAK : FIRST_INVALID_STREAK))
+        condition_observe(runner, CONDITION_INPUTS_UNUSABLE, NULL, "the inputs are invalid or exceed a limit");
 }
 
 static void check_mistyped(struct runner *runner)
@@ -679,7 +663,6 @@ static void on_check(uv_timer_t *timer)
         check_streams(runner);
     }
     check_usable(runner, now);
-    check_type_change(runner, now);
     if (!runner->is_carrier) check_silence(runner);
     check_fields(runner);
     check_aliases(runner);

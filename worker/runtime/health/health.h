@@ -50,10 +50,9 @@ struct health {
     uint32_t watermark_idle_checks, watermark_input_checks; /* Since the watermark last moved. */
     int64_t watermark_ms; /* As of its last move. */
     uint64_t watermark_age_ms, watermark_step_ms; /* The time since that move, and between the last two moves. */
-    uint64_t invalid_streak, unusable_streak; /* Inputs since the last usable one. */
+    uint64_t invalid_streak; /* Inputs since the last usable one. */
     bool has_usable_input;
-    uint64_t routed, unrouted; /* This replica's inputs, in the checks that saw only one of the two kinds. */
-    bool has_mixed_types; /* Routed inputs have followed unrouted ones. */
+    uint32_t reconnect_checks; /* Counts down to 0 once all sources are connected. */
     bool has_backlogs; /* The last REPORT_BACKLOGS was not empty. */
     bool has_volatile_input; /* The runner has received an input that its source would not redeliver. */
     bool has_reported_volatile_input; /* REPORT_VOLATILE_INPUTS was sent. */

@@ -47,9 +47,9 @@ static void log_gap(struct runner *runner, struct text topic, uint64_t number, u
     runner->data->last_gap_line_ms = now_ms;
     text_builder_clear(&runner->data->scratch);
     text_append(&runner->data->scratch, topic);
-    log_event(EVENT_INPUT_GAP, "pipeline=%s topic=%s missing=%" PRIu64 " before=%" PRIu64 " fix=%s",
-              log_quote(runner->label), log_quote(text_builder_cstr(&runner->data->scratch)), missing, number,
-              log_quote("check the device, and the broker's queue limit and message expiry"));
+    log_once(EVENT_INPUT_GAP, "pipeline=%s topic=%s missing=%" PRIu64 " before=%" PRIu64 " fix=%s",
+             log_quote(runner->label), log_quote(text_builder_cstr(&runner->data->scratch)), missing, number,
+             log_quote("check the device, and the broker's queue limit and message expiry"));
 }
 static void channel_check_sequence(struct channel *channel, const struct connection_message *message,
                                    const struct pipeline_result *result, uint64_t now_ms)

@@ -165,9 +165,9 @@ static void log_rejection(struct runner *runner, struct text topic, const char *
     if (runner->data->loads.rejected++ >= REJECTIONS_LOGGED_MAX) return;
     text_builder_clear(&runner->data->scratch);
     text_append(&runner->data->scratch, topic);
-    log_event(EVENT_TABLE_ROW_REJECTED, "pipeline=%s topic=%s reason=%s fix=%s", log_quote(runner->label),
-              log_quote(text_builder_cstr(&runner->data->scratch)), reason,
-              log_quote("replace or delete the retained message or database row"));
+    log_once(EVENT_TABLE_ROW_REJECTED, "pipeline=%s topic=%s reason=%s fix=%s", log_quote(runner->label),
+             log_quote(text_builder_cstr(&runner->data->scratch)), reason,
+             log_quote("replace or delete the retained message or database row"));
 }
 
 static void append_record(const struct channel *channel, enum input_kind kind, uint64_t time_ms)
@@ -250,8 +250,8 @@ static void end_query(const struct channel *channel, bool is_refresh, uint64_t h
     if (is_refresh) load->phase = load->must_repeat ? LOAD_POSTPONED : is_new ? LOAD_REFRESHED : LOAD_IDLE;
     if (load->error != NULL || (is_refresh && load->phase != LOAD_REFRESHED)) bytes_buffer_free(&load->records);
     if (load->error != NULL && !runner_is_closing(channel->runner))
-        log_event(EVENT_TABLE_REFRESH_FAILED, "pipeline=%s connector=%s cause=%s", log_quote(channel->runner->label),
-                  channel->name, log_quote(load->error));
+        log_once(EVENT_TABLE_REFRESH_FAILED, "pipeline=%s connector=%s cause=%s", log_quote(channel->runner->label),
+                 channel->name, log_quote(load->error));
 }
 
 /* Takes the first batch once it has ended. The stored messages of a failed attempt are applied too, because a later
@@ -304,7 +304,7 @@ static void log_table(struct runner *runner, uint32_t index, const char *error)
     struct table_loads *loads = &runner->data->loads;
     loads->incomplete += error != NULL;
     if (error != NULL)
-        log_event(
+        log_once(
             EVENT_TABLE_INCOMPLETE, "pipeline=%s table=%.*s rows=%u cause=%s fix=%s", log_quote(runner->label),
             TEXT_ARGS(table.name), table.rows, log_quote(error),
             log_quote(

@@ -78,9 +78,9 @@ static void dead_letter_sample(struct runner *runner, const char *reason, struct
     copy_topic(shown_topic, topic);
     text_builder_clear(&runner->data->scratch);
     dead_letter_append_sample(&runner->data->scratch, payload, SAMPLE_BYTES_MAX);
-    log_event(EVENT_DEAD_LETTER, "pipeline=%s reason=%s topic=%s bytes=%zu suppressed=%" PRIu64 " payload=%s",
-              log_quote(runner->label), reason, log_quote(shown_topic), payload.length, runner->data->samples_skipped,
-              text_builder_cstr(&runner->data->scratch));
+    log_once(EVENT_DEAD_LETTER, "pipeline=%s reason=%s topic=%s bytes=%zu suppressed=%" PRIu64 " payload=%s",
+             log_quote(runner->label), reason, log_quote(shown_topic), payload.length, runner->data->samples_skipped,
+             text_builder_cstr(&runner->data->scratch));
     runner->data->last_sample_ms = now_ms;
     runner->data->samples_skipped = 0;
 }
@@ -149,9 +149,9 @@ void runner_log_refused(struct runner *runner, struct text connector, struct tex
     }
     char shown_topic[SHOWN_TOPIC_BYTES];
     copy_topic(shown_topic, topic);
-    log_event(EVENT_OUTPUT_REFUSED, "pipeline=%s connector=%.*s topic=%s reason=%s suppressed=%" PRIu64,
-              log_quote(runner->label), TEXT_ARGS(connector), log_quote(shown_topic), log_quote(reason),
-              runner->data->refusals_skipped);
+    log_once(EVENT_OUTPUT_REFUSED, "pipeline=%s connector=%.*s topic=%s reason=%s suppressed=%" PRIu64,
+             log_quote(runner->label), TEXT_ARGS(connector), log_quote(shown_topic), log_quote(reason),
+             runner->data->refusals_skipped);
     runner->data->last_refusal_ms = now_ms;
     runner->data->refusals_skipped = 0;
 }
@@ -274,7 +274,7 @@ void channel_on_downgraded(void *self, struct text topic, const char *feature)
     char shown_topic[SHOWN_TOPIC_BYTES];
     copy_topic(shown_topic, topic);
     channel->data->health.unsupported_feature = feature;
-    log_event(EVENT_OUTPUT_DOWNGRADED, "pipeline=%s connector=%s topic=%s unsupported=%s fix=%s",
-              log_quote(channel->runner->label), channel->name, log_quote(shown_topic), log_quote(feature),
-              log_quote(channel->class->sink->downgraded_fix));
+    log_once(EVENT_OUTPUT_DOWNGRADED, "pipeline=%s connector=%s topic=%s unsupported=%s fix=%s",
+             log_quote(channel->runner->label), channel->name, log_quote(shown_topic), log_quote(feature),
+             log_quote(channel->class->sink->downgraded_fix));
 }

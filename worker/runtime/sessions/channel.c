@@ -240,10 +240,9 @@ static struct takeover_others channel_others(const struct channel *channel)
 static void channel_log_takeover(struct channel *channel)
 {
     uint64_t times = atomic_fetch_add_explicit(&channel->shared.takeovers, 1, memory_order_relaxed) + 1;
-    log_event(
-        EVENT_SESSION_TAKEN_OVER, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " fix=%s",
-        log_quote(channel->runner->label), channel->name, log_quote(channel->data->session.id), times,
-        log_quote("unless the pipeline has failed over, reserve the client id for the workers with a broker ACL"));
+    log_once(EVENT_SESSION_TAKEN_OVER, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " fix=%s",
+             log_quote(channel->runner->label), channel->name, log_quote(channel->data->session.id), times,
+             log_quote("unless the pipeline has failed over, reserve the client id for the workers with a broker ACL"));
 }
 
 /* The session's record is needed to route its messages in the input queue. */
@@ -369,8 +368,8 @@ static void channel_check_delivery(struct channel *channel)
             requested = channel->data->session.filters[i].delivery;
     if (requested <= granted || channel->data->has_logged_downgrade) return;
     channel->data->has_logged_downgrade = true;
-    log_event(EVENT_INPUT_DOWNGRADED, "pipeline=%s connector=%s requested=%u granted=%u",
-              log_quote(channel->runner->label), channel->name, requested, granted);
+    log_once(EVENT_INPUT_DOWNGRADED, "pipeline=%s connector=%s requested=%u granted=%u",
+             log_quote(channel->runner->label), channel->name, requested, granted);
 }
 
 void channel_on_connected(void *self, bool has_session)

@@ -381,8 +381,8 @@ static void inherit_record(struct runner *next, const struct runner_spec *from, 
         runner_inherit(next, before, 0);
         runner_free(before);
     } else if (has_run && !from->is_replay) {
-        log_event(EVENT_SESSION_RECORD_UNREADABLE, "pipeline=%s fix=%s", log_quote(next->label),
-                  log_quote("delete the obsolete sessions at the broker, or let them expire"));
+        log_once(EVENT_SESSION_RECORD_UNREADABLE, "pipeline=%s fix=%s", log_quote(next->label),
+                 log_quote("delete the obsolete sessions at the broker, or let them expire"));
     }
 }
 

@@ -199,8 +199,9 @@ static const char *source_without_secrets(struct placeholders *all, const struct
         if (identity != 0 && (identity == replay_identity(from, from.spec) || identity == replay_identity(from, copy)))
             return replaced.source;
         if (keeps_globals == 0)
-            log_event(EVENT_SECRET_STORED, "group=%s pipeline=%s fix=%s", log_quote(copy->group), log_quote(copy->name),
-                      log_quote("use a file: or env: reference, or a connector of the cluster"));
+            log_once(EVENT_SECRET_STORED, "group=%s pipeline=%.*s fix=%s", log_quote(copy->group),
+                     TEXT_ARGS(run_shown_name(copy->name)),
+                     log_quote("use a file: or env: reference, or a connector of the cluster"));
     }
     return copy->source;
 }

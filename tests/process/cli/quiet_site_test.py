@@ -1,0 +1,105 @@
+"""Runs a food plant whose rules are all correct, and reads what its operator reads."""
+import json
+import re
+import shutil
+import subprocess
+
+from tests.harness.cluster import Broker, binary
+from tests.harness.load import new_client
+from tests.harness.process import wait_until
+from tests.harness.run_process import RunProcess
+
+PACKS = 'Pack.from(plant, topic: "line/+")'
+RULES = {
+    "weight": f"stream Weight = {PACKS}.partition_by(topic(1)).window(1h).aggregate(grams: avg(grams))",
+    "metal": 'stream Metal = MetalFound.from(plant, topic: "line/+").aggregate(n: count())',  # A rare event.
+    "recall": f'stream Lots = Lot.from(plant, topic: "lots/+")\nstream Hit = {PACKS}.lookup(Lots, lot).where(Lots.bad)',
+    "fault": f"stream Fault = {PACKS}.where(fault > 0)",  # The field is optional, and resembles `faults`.
+    "orders": f"stream Orders = {PACKS}.partition_by(order).window(1h).aggregate(n: count())",  # So is this key.
+    "door": 'stream Door = Door.from(plant, topic: "doors/+").partition_by(topic(1)).alarm(when: open)',
+}
+WARNED = "config mqtt { port: 1883 }\nstream Beat = timer(1h)\n"
+CLUSTER_TERMS = re.compile(r"epoch|\bterm\b|placement|standby|fail(ed )?over|leader|[+]others", re.I)
+
+
+def perun(site, *argv):
+    argv = [binary(), *argv, "--server", site.url, "--timeout", "60"]
+    return subprocess.run(argv, capture_output=True, text=True, timeout=90, check=True).stdout
+
+
+def conditions(site):
+    return {(c["pipeline"], c["type"]) for c in site.api.get("conditions").json["conditions"]}
+
+
+def problems(site):
+    return [line for line in site.lines if re.search(r"warning|error|fail|audit|[+]others", line, re.I)]
+
+
+def write_site(folder, broker):
+    folder.mkdir()
+    params = {"host": "127.0.0.1", "port": broker.port, "username": "perun", "password": "a secret"}
+    connector = {"name": "plant", "connector_type": "mqtt", "params": params}
+    (folder / "connectors.json").write_text(json.dumps({"connectors": [connector]}))
+    for name, source in RULES.items():
+        (folder / f"{name}.vpl").write_text(f'{source}.to(plant, topic: "out/{name}")\n')
+
+
+def check_correct_rules(site, device):
+    for event_type in ["Pack", "Heartbeat"] * 20:
+        device.publish("line/1", json.dumps({"event_type": event_type, "grams": 500, "lot": 7, "faults": 0}), 1)
+    guesses = {
+        ("metal", "inputs_unrouted"),
+        ("recall", "table_empty"),
+        ("fault", "field_misspelled"),
+        ("orders", "key_missing"),
+        ("door", "no_input"),
+    }
+    wait_until(lambda: guesses <= conditions(site), 60, "the guesses", every=0.5)
+    assert site.api.get("conditions").json["health"] == "healthy" and problems(site) == []
+    for view in "doctor", "get pipelines", "get events", "describe site/door", "describe group site", "top --once":
+        assert not CLUSTER_TERMS.search(perun(site, *view.split())), view
+    assert "EPOCH" in perun(site, "get", "pipelines", "-o", "wide")
+    assert "+others" not in perun(site, "events", "-o", "json")
+
+
+def check_warnings_are_printed_once(site, folder, device):
+    def count(text):
+        return len([line for line in site.lines if text in line])
+
+    def has_rejected(total):
+        device.publish("doors/1", "offline", 1)
+        found = site.api.get("conditions").json["conditions"]
+        return any(c["type"] == "inputs_rejected" and c["count"] >= total for c in found)
+
+    for saves in 1, 2:
+        (folder / "beat.vpl").write_text(f"stream Other{saves} = timer(2h)\n" * (saves - 1) + WARNED)
+        wait_until(lambda: count("pipeline beat: ") == saves, 60, "the edit")
+    wait_until(lambda: has_rejected(25), 60, "rejections for longer than the log's rate limit", every=0.5)
+    assert (count("W023"), count("input rejected"), count("type=inputs_rejected")) == (1, 1, 1)
+    (folder / "beat.vpl").write_text("stream Beat = timer(1h)\n")
+    wait_until(lambda: count("pipeline beat: ") == 3, 60, "the edit")
+
+
+def test_correct_rules_and_a_restore_report_no_problem(tmp_path):
+    broker, folder, backup = Broker(tmp_path).start(), tmp_path / "site", tmp_path / "site.backup"
+    write_site(folder, broker)
+    device = new_client("device")
+    device.connect("127.0.0.1", broker.port)
+    device.loop_start()
+    try:
+        with RunProcess(tmp_path, "site", "--watch", "--allow-state-reset") as site:
+            check_correct_rules(site, device)
+            check_warnings_are_printed_once(site, folder, device)
+            perun(site, "backup", "save", backup)
+        shutil.rmtree(folder / ".perun")
+        restore = [binary(), "backup", "restore", backup, "--data-dir", folder / ".perun/coordinator"]
+        subprocess.run(restore, capture_output=True, check=True)
+        with RunProcess(tmp_path, "site", env={"PERUN_WAIT": 1}) as site:
+            wait_until(lambda: ("weight", "restoring") in conditions(site), 60, "the wait for state")
+            assert site.api.get("conditions").json["pipelines"]["failing"] == 0
+            wait_until(lambda: site.api.get("pipeline-groups/site").json["status"] == "running", 60, "the start")
+            site.wait_line("continues from the backup")
+            assert problems(site) == [] and "+others" not in perun(site, "events")
+    finally:
+        device.loop_stop()
+        broker.stop()
