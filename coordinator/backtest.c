@@ -1,4 +1,4 @@
-/* Replays a history through two programs, and writes the report. */
+/* Replays a history through one or two programs, and writes the report. */
 #include "coordinator/backtest.h"
 
 #include <inttypes.h>
@@ -7,6 +7,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/base/rng.h"
+#include "common/engine/diagnose/alarm_plot.h"
 #include "common/engine/diagnose/comparison.h"
 #include "common/history/replay.h"
 #include "coordinator/api/compile/compile.h"
@@ -27,7 +28,9 @@ struct run { /* The run of one program. */
 struct backtest {
     const struct backend_backtest *request;
     struct run runs[COMPARISON_SIDES];
-    struct comparison *comparison;
+    struct comparison *comparison; /* NULL if the request is for a plot. Only the old program runs then. */
+    struct alarm_plot *plot;
+    bool has_all_inputs; /* The history starts with the pipeline's first input. */
     struct history_parser parser;
     uint64_t records, inputs, gaps_count;
     struct json_writer gaps;
@@ -39,6 +42,7 @@ struct backtest {
 static void on_output(void *self, const struct pipeline_output *output)
 {
     const struct run *run = self;
+    if (run->backtest->comparison == NULL) return;
     comparison_add_output(run->backtest->comparison, run->side, run->backtest->records, output);
 }
 
@@ -67,7 +71,7 @@ static bool start_run(struct backtest *b, const struct control *control, enum co
     vpl.bundle = is_old ? programs->previous_files : programs->files;
     if (vpl_compile(&run->program, is_old ? programs->previous : programs->source, &vpl, &why) == 0 &&
         pipeline_create(&run->pipeline, run->program, &options, &why) == 0) {
-        alarms_observe(run->pipeline, on_alarm, run);
+        if (b->comparison != NULL) alarms_observe(run->pipeline, on_alarm, run);
         history_replay_init(&run->replay, run->pipeline, run->program, NULL, NULL);
         return true;
     }
@@ -76,6 +80,13 @@ static bool start_run(struct backtest *b, const struct control *control, enum co
     text_append_format(&b->error, "The %s rule has an error in line %u: %s", is_old ? "deployed" : "new", first->line,
                        first->message);
     return false;
+}
+
+static bool start_plot(struct backtest *b)
+{
+    b->plot = alarm_plot_create(b->runs[COMPARISON_OLD].pipeline, b->request->alarm, b->request->key);
+    if (b->plot == NULL) text_append_format(&b->error, "The rule has no alarm '%.*s'", TEXT_ARGS(b->request->alarm));
+    return b->plot != NULL;
 }
 
 static void add_gap(struct backtest *b, const struct history_record *gap)
@@ -99,15 +110,15 @@ static int64_t clock_of(const struct run *run)
 
 static bool apply(struct backtest *b, const struct history_record *record)
 {
-    if (b->records++ % ADVANCE_RECORDS == 0)
+    if (b->comparison != NULL && b->records++ % ADVANCE_RECORDS == 0)
         comparison_advance(b->comparison, clock_earlier(clock_of(&b->runs[0]), clock_of(&b->runs[1])));
-    for (struct run *run = b->runs; run < b->runs + COMPARISON_SIDES; run++) {
+    for (struct run *run = b->runs; run < b->runs + COMPARISON_SIDES && run->pipeline != NULL; run++) {
         if (history_replay_apply(&run->replay, record) != 0) {
             text_append_cstr(&b->error, "The lookup tables in the history cannot be read. Try a later start");
             return false;
         }
         /* Without this, the program that allows more lateness would lack the last results. */
-        if (record->kind == HISTORY_END) pipeline_drain_reorder_buffer(run->pipeline);
+        if (record->kind == HISTORY_END && b->comparison != NULL) pipeline_drain_reorder_buffer(run->pipeline);
     }
     return true;
 }
@@ -118,6 +129,7 @@ static bool on_record(void *self, const struct history_record *record)
     const uint64_t *now_ms = &b->runs[0].replay.now_ms;
     bool is_input = record->kind == HISTORY_MESSAGE || record->kind == HISTORY_EVENT;
     b->inputs += is_input;
+    if (record->kind == HISTORY_BEGIN) b->has_all_inputs = record->detail != 0;
     if (record->kind == HISTORY_GAP) add_gap(b, record);
     /* Otherwise all results of timers during a long silence would wait for their counterparts at once. */
     while ((is_input || record->kind == HISTORY_END) && *now_ms + STEP_MS < record->time_ms)
@@ -176,6 +188,27 @@ static uint64_t outputs_dropped(const struct pipeline_counters *c)
            c->outputs_dropped_incomplete;
 }
 
+static void put_history_notes(const struct backtest *b, enum comparison_side side, struct json_writer *w)
+{
+    if (b->gaps_count > GAPS_SHOWN) put_note(w, "The history has %" PRIu64 " more gaps.", b->gaps_count - GAPS_SHOWN);
+    struct text table = history_replay_missing_table(&b->runs[side].replay);
+    if (table.length > 0) put_note(w, "The history has no rows for the lookup table %.*s.", TEXT_ARGS(table));
+}
+
+static void put_plot_notes(const struct backtest *b, struct json_writer *w)
+{
+    struct pipeline *run = b->runs[COMPARISON_OLD].pipeline;
+    uint64_t errors = pipeline_counters(run)->errors_eval, rejected = pipeline_measure(run);
+    json_field_array(w, "notes");
+    if (!b->has_all_inputs)
+        put_note(w, "The replay starts without the earlier state. Its first windows are incomplete, and an alarm that "
+                    "was already active is raised again or is missing.");
+    put_history_notes(b, COMPARISON_OLD, w);
+    if (errors > 0) put_note(w, "Evaluations that exceeded a limit: %" PRIu64 ".", errors);
+    if (rejected > 0) put_note(w, "Events that exceeded the state budget: %" PRIu64 ".", rejected);
+    json_end_array(w);
+}
+
 static void put_notes(const struct backtest *b, struct json_writer *w)
 {
     struct pipeline *old_run = b->runs[COMPARISON_OLD].pipeline, *new_run = b->runs[COMPARISON_NEW].pipeline;
@@ -183,9 +216,7 @@ static void put_notes(const struct backtest *b, struct json_writer *w)
     json_field_array(w, "notes");
     put_note(w, "Both rules start with empty state, so early results can differ from those that were published.");
     if (b->parser.since_ms > b->request->since_ms) put_note(w, "The history starts later than the requested period.");
-    if (b->gaps_count > GAPS_SHOWN) put_note(w, "The history has %" PRIu64 " more gaps.", b->gaps_count - GAPS_SHOWN);
-    struct text table = history_replay_missing_table(&b->runs[COMPARISON_NEW].replay);
-    if (table.length > 0) put_note(w, "The history has no rows for the lookup table %.*s.", TEXT_ARGS(table));
+    put_history_notes(b, COMPARISON_NEW, w);
     if (!comparison_is_exact(b->comparison))
         put_note(w, "One rule emits its results much later, so some pairs may count as only old and only new.");
     put_counter_note(w, "Rejected inputs", old->events_rejected, new->events_rejected);
@@ -198,15 +229,20 @@ static void put_notes(const struct backtest *b, struct json_writer *w)
 
 static void put_report(const struct backtest *b, struct json_writer *w)
 {
-    comparison_finish(b->comparison);
     json_field_cstr(w, "pipeline", b->request->pipeline);
     json_field_time(w, "from", b->parser.since_ms);
     json_field_time(w, "to", b->parser.until_ms);
     json_field_u64(w, "inputs", b->inputs);
-    comparison_write(b->comparison, w);
     json_field_array(w, "gaps");
     text_append(w->out, text_builder_view(b->gaps.out));
     json_end_array(w);
+    if (b->plot != NULL) {
+        alarm_plot_write(b->plot, w);
+        put_plot_notes(b, w);
+        return;
+    }
+    comparison_finish(b->comparison);
+    comparison_write(b->comparison, w);
     put_missing_sources(b, w);
     put_notes(b, w);
 }
@@ -216,11 +252,13 @@ void backtest_run(const struct control *control, const struct backend_backtest *
     OWNED(text_builder) gaps = {0};
     struct json_writer w = json_writer_of(out);
     struct backtest b = {
-        .request = request,
-        .comparison = comparison_create((struct comparison_options){.waiting_bytes_max = BACKTEST_WAITING_BYTES}),
-        .parser = {.on_record = on_record, .self = &b},
-        .gaps = json_writer_of(&gaps)};
-    bool is_done = start_run(&b, control, COMPARISON_NEW) && start_run(&b, control, COMPARISON_OLD) && read_history(&b);
+        .request = request, .parser = {.on_record = on_record, .self = &b}, .gaps = json_writer_of(&gaps)};
+    if (request->alarm.length == 0)
+        b.comparison = comparison_create((struct comparison_options){.waiting_bytes_max = BACKTEST_WAITING_BYTES});
+    bool is_started = b.comparison == NULL
+                          ? start_run(&b, control, COMPARISON_OLD) && start_plot(&b)
+                          : start_run(&b, control, COMPARISON_NEW) && start_run(&b, control, COMPARISON_OLD);
+    bool is_done = is_started && read_history(&b);
     text_append_format(out, "event: %s\ndata: ", is_done ? "report" : "error");
     json_begin_object(&w);
     if (is_done)

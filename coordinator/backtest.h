@@ -1,5 +1,5 @@
 /* Runs a deployed program and an edited one on the history of the pipeline, and reports how their results differ.
- * Nothing is published. */
+ * It can also run only the deployed program, to plot an alarm. Nothing is published. */
 #pragma once
 
 #include "coordinator/control/state/state.h"

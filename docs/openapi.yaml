@@ -193,6 +193,11 @@ parameters:
   since:
     schema: string
     description: For events, the index after which they start. For past inputs, a time or an age such as 24h.
+  transitions:
+    schema: boolean
+    description: >-
+      List the transitions among the last 100 outputs of each pipeline instead of the active alarms. A transition counts
+      if it has caused an output at once. `counts` and `blind` are then empty.
   until:
     schema: string
     description: The end of the period, as a time or an age such as 1h.
@@ -719,11 +724,26 @@ coordinator:
       `examples` has the first three differences of each `kind`, with their `time` and either `topic` and `payload` or
       an alarm's `key`. A changed result has `fields`, each with `name`, `old` and `new`. Values are truncated to 500
       bytes.
-    request: {properties: {source: string, files: {additionalProperties: string}, since: string}, optional: [files]}
+
+      With `alarm` and `key` instead of `source`, only the deployed program runs. The report then has `pipeline`, `from`,
+      `to`, `inputs`, `gaps`, `notes` and these fields for a plot:
+
+      | Field | Description |
+      |---|---|
+      | `events` | The number of events that the alarm has tested for the key. |
+      | `series` | For each value, its `name`, and `points` as pairs of Unix milliseconds and a number. For strings and booleans, the number is an index into `states`. Values that are compared with each other have the same `axis`, and a threshold is `constant`. A duration has the `unit` `s`. `omitted` counts the values of other types. An alarm without `when` has the time since the last event. |
+      | `transitions` | The last 500, with `time`, `transition` and `values`. `transitions_omitted` counts the others. |
+
+      A series has at most 2,000 points. If its `interval_ms` is not 0, it keeps the lowest, highest and last value of
+      each such interval, and each state.
+    request:
+      properties: {source: string, files: {additionalProperties: string}, alarm: string, key: string, since: string}
+      optional: [source, files, alarm, key]
     responses: {200: text/event-stream}
     errors: [group_not_found, pipeline_not_found, no_history, outside_history, not_ready]
     describe:
       source: The VPL program.
+      alarm, key: The name of an alarm, and its key as JSON text. A string that is not valid JSON needs no quotes.
       since: An RFC 3339 time, or an age such as `1h`.
   pipeline_export:
     summary: Export the state
@@ -1175,8 +1195,8 @@ worker:
     request:
       properties:
         {pipelines: {additionalProperties: string}, id: string, alarm: string, key: string, search: string, limit: Count,
-         cursor: string, omits_events: boolean}
-      optional: [pipelines, id, alarm, key, search, limit, cursor, omits_events]
+         cursor: string, omits_events: boolean, transitions: boolean}
+      optional: [pipelines, id, alarm, key, search, limit, cursor, omits_events, transitions]
     responses: {200: AlarmPage}
   worker_api_pipeline_remove_alarm:
     summary: Remove an active alarm
@@ -2005,24 +2025,39 @@ schemas:
       alarm: string
       line: integer
       key: {}
-      state: {enum: [active, clearing]}
+      state: {enum: [active, clearing, raised, cleared, removed]}
       since: Time
       labels: {}
       event_age_ms: [integer, "null"]
       topic: [string, "null"]
       event: {}
-    optional: [topic, event]
+      conditions: {items: AlarmCondition}
+      number: integer
+    optional: [topic, event, conditions, number]
     describe:
       id: Identifies the alarm and key. It stays the same after a failover, and for each raise.
       alarm, line: The name of the stream, and the line of its `.alarm`.
       key: Null if the stream has no key.
-      state: "`clearing` lasts until `clear_for` has passed."
-      since: The time of the raise.
-      labels: An object with the labels at that time.
+      state: "`clearing` lasts until `clear_for` has passed. The last three values are transitions."
+      since: The time of the raise or transition.
+      labels: An object with the labels as of the raise.
+      conditions: The parameters that raise and clear an active alarm.
+      number: For a transition, the position of its output among those of the pipeline on its worker.
       event_age_ms: The time since the last event.
       topic, event: >-
         The topic and the fields of that event, for the operator role. An event above 16 KiB appears as `"(too large to
         show)"`.
+  AlarmCondition:
+    properties:
+      name: {enum: [when, clear, for, clear_for, absent]}
+      expression: string
+      values: {additionalProperties: true}
+    optional: [values]
+    describe:
+      values: >-
+        For the operator role, the inputs of the expression and the operands of its comparisons, by their source text.
+        They are those of the latest test whose result was known, not those of the raise. An alarm shows up to 32 values,
+        and no constant strings. A duration is a string such as `"90s"`.
   AlarmPage:
     properties:
       alarms: {items: Alarm}

@@ -17,11 +17,12 @@ export function createBacktest(onChange) {
       controller?.abort();
       Object.assign(backtest, { progress: null, report: null, problem: '' });
     },
-    async run({ source, files, against }) {
+    // `against` is "group/pipeline", and the other fields are those of the request.
+    async run({ against, ...fields }) {
       backtest.reset();
       const { signal } = (controller = new AbortController()),
         path = `/pipelines/${segments(...against.split('/'))}/backtest`,
-        body = JSON.stringify({ source, files, since: backtest.since });
+        body = JSON.stringify({ ...fields, since: backtest.since });
       backtest.progress = { inputs: 0, percent: 0 };
       onChange();
       try {
@@ -72,7 +73,7 @@ const changedFields = ({ fields }) =>
 const examples = (row, i) => html`<details ${i ? '' : html`open`}><summary>First differences of ${nameOf(row)}</summary>
   ${changedFields(row)}<ol class="examples">${row.examples.map(example)}</ol></details>`;
 
-const gapNote = g =>
+export const gapNote = g =>
   `No inputs from ${clock(g.from)} to ${clock(g.to)}: ${g.downtime ? 'the pipeline was down' : 'the history lacks them'}.`;
 const reportView = r => html`<p>${plural(r.inputs, 'input')} from ${clock(r.from)} to ${clock(r.to)}</p>
   ${r.missing_sources.map(

@@ -1,5 +1,5 @@
-// Time series charts, drawn by dygraphs. The library inserts its labels as HTML, so it receives only numbers. This
-// module renders the legend, which contains names chosen by devices.
+// Time series charts, drawn by dygraphs. The library inserts its labels as HTML, so it receives only numbers and
+// escaped text. This module renders the legend, which contains names chosen by devices.
 import { html, render, clock, compareNames, number, $ } from './dom.js';
 
 export const SERIES_MAX = 8; // The number of series colors in app.css.
@@ -23,6 +23,11 @@ const AXES = {
   x: { drawGrid: false, pixelsPerLabel: 110, axisLabelWidth: 80, axisLabelFormatter: at => clock(at) },
   y: { axisLabelWidth: 48, pixelsPerLabel: 24, axisLabelFormatter: value => number(value) },
 };
+// The library inserts labels as HTML, so the names are escaped.
+const stateAxis = states => ({
+  valueRange: [-0.2, states.length - 0.6],
+  ticker: () => states.map((name, v) => ({ v, label: html`<span title="${name}">${name}</span>`.text })),
+});
 
 // Converts points { name, time, value } to the `series`, `rows` and `hasDots` of draw(), with one series per name.
 // `time` is in Unix milliseconds. Only the first SERIES_MAX names are plotted, so further points never change the
@@ -46,6 +51,8 @@ export const SERIES_OPTIONS = { connectSeparatedPoints: true, yRangePad: 14 };
 // - `range`: [from, to] of the time axis, in milliseconds.
 // - `hasDots`: true to draw a dot for each value.
 // - `markers`: optional objects { time, kind }, drawn as vertical lines. `kind` is "raise" or "clear".
+// - `states`: optional names of the values 0, 1, 2 and so on, for a series of strings or booleans.
+// - `axisWidth`: optional width of the value axis, in pixels.
 export function chart(root, label, options) {
   render(root, html`<ul class="series"></ul><div class="plot" role="img" aria-label="${label}"><div></div></div>`);
   const legend = $('.series', root),
@@ -59,7 +66,7 @@ export function chart(root, label, options) {
   const drawLegend = () => {
     const valueOf = i => data.rows.findLast(row => row[i] !== null && row[0] <= (pointerMs ?? Infinity))?.[i];
     const entry = (s, i) =>
-      html`<li><i class="series-${s.color}"></i><span>${s.name}</span><b>${number(valueOf(i + 1))}</b></li>`;
+      html`<li><i class="series-${s.color}"></i><span>${s.name}</span><b>${data.states?.[valueOf(i + 1)] ?? number(valueOf(i + 1))}</b></li>`;
     const markerEntry = ([kind, { label }]) =>
       data.markers?.some(m => m.kind === kind) ? html`<li class="marker-${kind}"><em>${label}</em></li>` : '';
     render(
@@ -104,7 +111,10 @@ export function chart(root, label, options) {
       return;
     }
     graph = new Dygraph(area.firstChild, data.rows, {
-      axes: AXES,
+      axes: {
+        x: AXES.x,
+        y: { ...(data.states?.length ? stateAxis(data.states) : AXES.y), axisLabelWidth: data.axisWidth ?? AXES.y.axisLabelWidth },
+      },
       axisLabelFontSize: 11,
       strokeWidth: 1.6,
       pointSize: 2.5,

@@ -8,7 +8,7 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 
-#define CELL_BYTES 60u /* Longer keys and labels are truncated in the table. */
+#define CELL_BYTES 60u /* Longer keys, labels and values are truncated in the table. */
 
 struct listing {
     struct client *client;
@@ -38,9 +38,23 @@ static void add_age(struct table *table, const struct json *age_ms)
         table_cell(table, "%" PRIu64 "%s ago", ms / (ms < 7200000 ? 60000 : 3600000), ms < 7200000 ? "m" : "h");
 }
 
+/* Lists a value once, even if several conditions read it. */
+static void append_values(struct text_builder *out, const struct json *conditions)
+{
+    OWNED(map) seen = {0};
+    for (const struct json *condition = json_first(conditions); condition != NULL; condition = json_next(condition))
+        for (const struct json *value = json_first(json_get(condition, "values")); value != NULL;
+             value = json_next(value)) {
+            if (map_put_cstr(&seen, json_key(value), out) != NULL) continue;
+            text_append_format(out, "%s%s=", out->length == 0 ? "" : ", ", json_key(value));
+            inspect_view_append_value(out, value);
+        }
+}
+
 static void add_row(struct table *table, const struct json *alarm)
 {
-    OWNED(text_builder) key = {0}, labels = {0};
+    OWNED(text_builder) key = {0}, labels = {0}, values = {0};
+    append_values(&values, json_get(alarm, "conditions"));
     inspect_view_append_value(&key, json_get(alarm, "key"));
     for (const struct json *label = json_first(json_get(alarm, "labels")); label != NULL; label = json_next(label)) {
         text_append_format(&labels, "%s%s=", labels.length == 0 ? "" : " ", json_key(label));
@@ -54,6 +68,7 @@ static void add_row(struct table *table, const struct json *alarm)
     table_cell(table, "%s", json_text_or(alarm, "since", ""));
     add_age(table, json_get(alarm, "event_age_ms"));
     add_shortened(table, text_builder_view(&labels));
+    add_shortened(table, text_builder_view(&values));
 }
 
 static void add_blind(struct listing *list, const struct json *blind)
@@ -140,7 +155,7 @@ static void print_listing(const struct listing *list)
 int alarms_get(struct client *client, const struct alarm_filters *filters)
 {
     struct listing list = {.client = client};
-    table_open(&list.table, "ID|PIPELINE|ALARM|KEY|STATE|SINCE|LAST EVENT|LABELS");
+    table_open(&list.table, "ID|PIPELINE|ALARM|KEY|STATE|SINCE|LAST EVENT|LABELS|LATEST VALUES");
     table_open(&list.blind_table, "PIPELINE|ALARM|KEY");
     int exit_code = read_pages(&list, filters);
     if (exit_code == EXIT_OK) print_listing(&list);

@@ -9,6 +9,7 @@
 #define STEPS_PER_CALL 100000u
 #define STEPS_PER_CELL 5u
 #define STEPS_PER_ALARM 200u
+#define RECORD_KEY_BYTES_MAX 32768u /* Limits the memory of the recent outputs. */
 
 /* ---- Reading ---- */
 struct reader {
@@ -109,12 +110,36 @@ void alarms_list_blind(const struct pipeline *p, alarms_view_fn visit, void *sel
     work_free(&work);
 }
 
+static void append_labels(struct work *work, const struct cell *cell, struct text_builder *out)
+{
+    struct value labels = retained_get(&cell->head[ALARM_LABELS], work);
+    (void)value_append_json(out, labels.kind == VALUE_MAP ? labels : value_map(NULL, 0),
+                            (struct value_text_limits){.depth = VALUE_DEPTH_MAX, .length = SIZE_MAX});
+}
+
 void alarm_view_labels(const struct alarm_view *view, struct text_builder *out)
 {
     const struct reader *reader = view->handle;
-    struct value labels = retained_get(&reader->cell->head[ALARM_LABELS], &reader->p->vm.work);
-    (void)value_append_json(out, labels.kind == VALUE_MAP ? labels : value_map(NULL, 0),
-                            (struct value_text_limits){.depth = VALUE_DEPTH_MAX, .length = SIZE_MAX});
+    append_labels(&reader->p->vm.work, reader->cell, out);
+}
+
+void alarm_view_conditions(const struct alarm_view *view, bool has_values, struct json_writer *w)
+{
+    const struct reader *reader = view->handle;
+    const struct program_alarm *alarm = reader->stage->op->alarm;
+    const struct vm_held *values = has_values ? alarm_terms_read(reader->p, reader->stage, reader->cell) : NULL;
+    json_field_array(w, "conditions");
+    for (uint32_t i = 0; i < alarm->conditions_count; i++) {
+        json_begin_object(w);
+        json_field_text(w, "name", alarm->conditions[i].name);
+        json_field_text(w, "expression", alarm->conditions[i].text);
+        if (has_values) {
+            json_put_key(w, "values");
+            alarm_terms_write(alarm, alarm_has_event(reader->cell) ? alarm->conditions[i].terms : 0, values, w);
+        }
+        json_end_object(w);
+    }
+    json_end_array(w);
 }
 
 bool alarm_view_event(const struct alarm_view *view, size_t bytes_max, struct text_builder *out)
@@ -188,6 +213,35 @@ void alarms_observe(struct pipeline *p, alarms_change_fn on_change, void *self)
         context->on_change = on_change;
         context->observer = self;
     }
+}
+
+bool alarms_take_transition(const struct pipeline_output *output, struct text_builder *memory, struct alarm_record *out)
+{
+    const struct output_context *context = output->event;
+    if (LIKELY(context == NULL || context->p->alarms.announcing == NULL)) return false;
+    struct work *work = &context->p->vm.work;
+    const struct stage *stage = context->p->alarms.announcing;
+    const struct alarm_output *announced = ((const struct alarm_context *)stage->context)->output;
+    struct key key = cell_key(&stage->store, announced->cell);
+    context->p->alarms.announcing = NULL;
+    uint64_t steps_left = work_suspend(work);
+    text_builder_clear(memory);
+    if (key.length > RECORD_KEY_BYTES_MAX)
+        text_append_cstr(memory, "\"(too large to show)\"");
+    else
+        (void)write_key(work, key, memory);
+    size_t labels_at = memory->length;
+    append_labels(work, announced->cell, memory);
+    size_t stream_at = memory->length;
+    text_append(memory, stage->op->type);
+    work_resume(work, steps_left);
+    *out = (struct alarm_record){.stream = text_slice(memory->data + stream_at, stage->op->type.length),
+                                 .key = text_slice(memory->data, labels_at),
+                                 .labels = text_slice(memory->data + labels_at, stream_at - labels_at),
+                                 .transition = alarm_transition_names[announced->transition],
+                                 .line = stage->op->line,
+                                 .time_ms = announced->time_ms};
+    return true;
 }
 
 /* ---- Removing ---- */

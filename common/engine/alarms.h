@@ -4,6 +4,7 @@
 #pragma once
 
 #include "common/engine/pipeline.h"
+#include "common/json/value.h"
 
 /* ---- Reading ----
  *
@@ -36,6 +37,8 @@ void alarm_view_labels(const struct alarm_view *view, struct text_builder *out);
 bool alarm_view_event(const struct alarm_view *view, size_t bytes_max, struct text_builder *out);
 /* Returns the topic of the stored event, or an empty string. A window result has only the levels in its key. */
 struct text alarm_view_topic(const struct alarm_view *view);
+/* Writes the field "conditions". With `has_values`, each has the values that it has read in the key's latest test. */
+void alarm_view_conditions(const struct alarm_view *view, bool has_values, struct json_writer *w);
 
 /* Calls `on_output` with the output that the `.to` at program->streams[stream].operators[at] would publish for a
  * reminder, for each active or clearing key that feeds it. The operators in between are not applied, so
@@ -53,6 +56,17 @@ struct alarm_change { /* An alarm was raised or cleared for one key. Valid only 
 typedef void (*alarms_change_fn)(void *self, const struct alarm_change *change);
 /* Reports all later transitions except reminders to `on_change`, whether or not they reach a sink. */
 void alarms_observe(struct pipeline *pipeline, alarms_change_fn on_change, void *self);
+
+struct alarm_record { /* A transition that has caused an output. */
+    struct text stream, key, labels; /* As in struct alarm_view. The labels are a JSON object. */
+    const char *transition; /* "raised", "cleared" or "removed". */
+    uint32_t line;
+    int64_t time_ms;
+};
+/* Returns true for the first output that a transition causes at once, whichever fields that output has. The strings of
+ * *out are then in `memory`, which is overwritten. Call it only from the callback that received `output`. */
+bool alarms_take_transition(const struct pipeline_output *output, struct text_builder *memory,
+                            struct alarm_record *out);
 
 /* ---- Removing ----
  *

@@ -297,6 +297,7 @@ struct table_set {
 struct alarm_set {
     struct stage **stages;
     uint32_t count;
+    struct stage *announcing; /* The alarm whose transition causes the current outputs. See alarms_take_transition(). */
     bool has_due_tests; /* The current input has changed a row that a key follows. */
     bool needs_match; /* See alarm_request_match(). */
 };

@@ -179,8 +179,11 @@ static void merge_elements(struct text_builder *to, const struct json *array)
 
 static bool read_rank(const struct json *alarm, struct alarm_rank *out)
 {
-    return clock_parse_time(text_of(json_text_or(alarm, "since", "")), 0, &out->since_ms) == 0 &&
-           alarm_id_parse(text_of(json_text_or(alarm, "id", "")), &out->id);
+    if (clock_parse_time(text_of(json_text_or(alarm, "since", "")), 0, &out->since_ms) != 0 ||
+        !alarm_id_parse(text_of(json_text_or(alarm, "id", "")), &out->id))
+        return false;
+    out->id -= json_u64_or(alarm, "number", 0);
+    return true;
 }
 
 bool alarm_page_merge(struct alarm_page *page, struct text json)

@@ -9,6 +9,8 @@
 
 struct alarm_rank { /* A position in the list. */
     int64_t since_ms;
+    /* For a transition, the id minus the `number` of its output. That orders one key's transitions within a
+     * millisecond. */
     uint64_t id;
 };
 

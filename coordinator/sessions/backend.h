@@ -40,6 +40,8 @@ struct backend_backtest {
     const char *pipeline; /* "GROUP/PIPELINE" */
     uint64_t since_ms; /* The requested start of the period. */
     uint64_t state_budget_bytes; /* For each program. */
+    /* If `alarm` is not empty, only the deployed program runs, and the report is a plot. See alarm_plot_create(). */
+    struct text alarm, key;
 };
 
 struct backend_job {

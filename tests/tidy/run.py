@@ -220,7 +220,9 @@ ONLY_FILES = {
     ("cli", "worker"): {"worker/node.h", "worker/options.def"},
     ("cli", "worker/host"): {"worker/host/backfill.h"},
     ("coordinator/sessions", "raft"): {"raft/status.h"},
-    ("coordinator", "common/engine"): {"common/engine/diagnose/explanation.h", "common/engine/diagnose/comparison.h"},
+    ("coordinator", "common/engine"): {
+        f"common/engine/diagnose/{name}.h" for name in ("alarm_plot", "comparison", "explanation")
+    },
     ("worker/runtime", "worker/connectors/log"): {"worker/connectors/log/log_coverage.h"},
     ("worker/host", "worker/runtime"): RUNTIME_INTERFACE,
     ("worker/api", "worker/host"): {"worker/host/host.h", "worker/host/host_inspect.h"},

@@ -61,7 +61,7 @@ void worker_api_pipeline_inputs(struct call *call)
 
 void worker_api_alarms(struct call *call)
 {
-    if (!check_fields(call, "pipelines id alarm key search limit cursor omits_events")) return;
+    if (!check_fields(call, "pipelines id alarm key search limit cursor omits_events transitions")) return;
     if (host_list_alarms(call->api->backend.host, call->body, on_reply, call) == 0)
         call_wait(call, NULL, 0);
     else

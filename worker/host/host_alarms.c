@@ -117,13 +117,14 @@ int host_list_alarms(struct host *host, const struct json *request, host_reply_f
     const struct json *pipelines = json_get(request, "pipelines");
     const char *id = json_text_or(request, "id", NULL), *cursor = json_text_or(request, "cursor", NULL);
     uint64_t limit = json_u64_or(request, "limit", LIMIT_ALARMS_PAGE_DEFAULT);
-    struct collection all = {
-        .filter = {.has_id = id != NULL, .omits_events = json_bool_or(request, "omits_events", false)},
-        .page.limit = (uint32_t)limit,
-        .pending = 1,
-        .start.run = on_started,
-        .done = done,
-        .arg = arg};
+    struct collection all = {.filter = {.has_id = id != NULL,
+                                        .omits_events = json_bool_or(request, "omits_events", false),
+                                        .wants_transitions = json_bool_or(request, "transitions", false)},
+                             .page.limit = (uint32_t)limit,
+                             .pending = 1,
+                             .start.run = on_started,
+                             .done = done,
+                             .arg = arg};
     if (limit == 0 || limit > LIMIT_PAGE_MAX || (id != NULL && !alarm_id_parse(text_of(id), &all.filter.id)) ||
         (cursor != NULL && !alarm_page_set_cursor(&all.page, text_of(cursor))) ||
         (json_kind(pipelines) != JSON_NULL && !json_is(pipelines, JSON_OBJECT)))

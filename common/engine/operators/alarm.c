@@ -99,12 +99,20 @@ static void start_timer(struct pipeline *p, struct stage *stage, struct cell *ce
 }
 
 /* ---- Transitions ---- */
-static void notify_observer(struct pipeline *p, struct stage *stage, struct cell *cell)
+static void plot_test(const struct stage *stage, struct key key, struct cell *cell, const struct event *event)
+{
+    struct alarm_plot *plot = ((const struct alarm_context *)stage->context)->plot;
+    if (UNLIKELY(plot != NULL)) alarm_plot_add_test(plot, key, cell, event);
+}
+static void notify_observer(struct pipeline *p, struct stage *stage, struct cell *cell,
+                            enum alarm_transition transition)
 {
     const struct alarm_context *context = stage->context;
+    const struct alarm_state *state = alarm_state_of(stage, cell);
+    if (context->plot != NULL)
+        alarm_plot_add_transition(context->plot, cell, alarm_transition_names[transition], state->announced_ms);
     if (context->on_change == NULL) return;
     OWNED(text_builder) key = {0};
-    const struct alarm_state *state = alarm_state_of(stage, cell);
     uint64_t steps_left = work_suspend(&p->vm.work);
     (void)value_append_json(&key, key_value(&p->vm.work, cell_key(&stage->store, cell)),
                             (struct value_text_limits){.depth = VALUE_DEPTH_MAX, .length = SIZE_MAX});
@@ -130,7 +138,7 @@ static void announce(struct pipeline *p, struct stage *stage, struct cell *cell,
     state->is_active = transition == ALARM_RAISED || transition == ALARM_REPEATED;
     if (transition == ALARM_RAISED) state->since_ms = state->announced_ms;
     if (transition != ALARM_REPEATED) state->start_ms = STORE_NEVER;
-    if (transition != ALARM_REPEATED) notify_observer(p, stage, cell);
+    if (transition != ALARM_REPEATED) notify_observer(p, stage, cell, transition);
     alarm_output_run(p, stage, &(struct alarm_output){cell, transition, state->announced_ms, stage_emit, NULL});
     if (!state->is_active) retained_clear(&stage->store.pool, &cell->head[ALARM_LABELS]);
     p->current.is_transition = was_transition;
@@ -209,6 +217,7 @@ static bool run_timer(struct pipeline *p, struct stage *stage, struct cell *cell
             return true;
         }
         alarm_condition_commit(p, stage, cell);
+        if (stage->op->alarm->is_retested) plot_test(stage, cell_key(&stage->store, cell), cell, NULL);
         apply_test(p, stage, cell, verdict.leaves);
     } else if (deadline > now_ms) {
         remind(p, stage, cell, advance.target_ms);
@@ -304,6 +313,7 @@ static struct cell *store_event(struct pipeline *p, struct stage *stage, struct 
 {
     if (cell == NULL && (cell = add_key(p, stage)) == NULL) return NULL;
     retained_event_set(p, stage, cell->head, event);
+    if (UNLIKELY(stage->op->alarm->slots_count > 0)) alarm_terms_store(p, stage, cell, event);
     /* An active alarm has no time limit, and each of its outputs would carry the whole event to the sinks. */
     (void)retained_event_reduce(p, stage, cell->head);
     return cell;
@@ -343,6 +353,7 @@ static struct cell *test_event(struct pipeline *p, struct stage *stage, struct c
     } else if (verdict.leaves == PROGRAM_TRUE || (is_active && verdict.leaves == PROGRAM_FALSE)) {
         if ((cell = store_event(p, stage, cell, event)) == NULL) return NULL;
     }
+    plot_test(stage, p->current.key, cell, event);
     if (verdict.leaves == PROGRAM_TRUE) explain(stage, is_active ? "the alarm is clearing" : "the alarm is pending");
     if (verdict.leaves == PROGRAM_FALSE) explain(stage, is_active ? "the alarm is active" : "`when` is false");
     if (cell != NULL) apply_test(p, stage, cell, verdict.leaves);
@@ -383,6 +394,7 @@ static void on_presence(struct pipeline *p, struct stage *stage, const struct ev
     } else if ((cell = store_event(p, stage, cell, event)) != NULL) {
         struct alarm_state *state = alarm_state_of(stage, cell);
         explain(stage, "the timer of `absent` restarts");
+        plot_test(stage, key, cell, event);
         if (state->is_unseen && key_equal(key, p->current.key)) state->is_unseen = false;
         if (state->is_active) announce(p, stage, cell, ALARM_CLEARED);
         start_timer(p, stage, cell, stage->now_ms);
@@ -396,6 +408,7 @@ static void on_occurrence(struct pipeline *p, struct stage *stage, const struct 
         explain(stage, RETAINED_EXPLANATION);
     } else if ((cell = store_event(p, stage, cell, event)) != NULL) {
         explain(stage, "the alarm is active");
+        plot_test(stage, p->current.key, cell, event);
         if (!alarm_state_of(stage, cell)->is_active) announce(p, stage, cell, ALARM_RAISED);
         start_timer(p, stage, cell, stage->now_ms);
     }
@@ -542,6 +555,7 @@ static void describe(const struct program *program UNUSED, const struct stage *s
     uint64_t id = SCHEMA_ID((uint64_t)alarm->raise_ms, (uint64_t)alarm->clear_ms, (uint64_t)alarm->repeat_ms);
     schema_add(schema, (struct column){.id = id});
     if (alarm->stores_all_keys) alarm_condition_describe(stage, schema);
+    alarm_terms_describe(stage, schema);
     if (alarm->form != PROGRAM_ALARM_CONDITION) return;
     if (alarm->raise_ms > 0) schema_add(schema, (struct column){(uint64_t)alarm->raise_ms, .area = AREA_RAISE_DELAY});
     if (alarm->clear_ms > 0) schema_add(schema, (struct column){(uint64_t)alarm->clear_ms, .area = AREA_CLEAR_DELAY});
@@ -588,6 +602,7 @@ static void open_alarm(struct stage *stage, struct store_layout *layout)
     layout->head = (struct store_record){.values = ALARM_VALUES, .bytes = sizeof(struct alarm_state)};
     stage->context = mem_zalloc(sizeof(struct alarm_context));
     if (stage->op->alarm->stores_all_keys) alarm_condition_open(stage, layout);
+    layout->head.values += stage->op->alarm->slots_count;
 }
 static void close_alarm(struct stage *stage)
 {

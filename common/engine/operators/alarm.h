@@ -14,11 +14,13 @@
 #pragma once
 
 #include "common/engine/alarms.h"
+#include "common/engine/diagnose/alarm_plot.h"
 #include "common/engine/diagnose/blind_keys.h"
 #include "common/engine/operators/retained_event.h"
 #include "common/engine/store/string_index.h"
 
-/* The values of a cell. The stored event comes first. The held parts and the row references follow ALARM_VALUES. */
+/* The values of a cell. The stored event comes first. The held parts, the row references and the slots of the terms
+ * follow ALARM_VALUES. */
 enum {
     ALARM_LABELS = RETAINED_EVENT_VALUES, /* The map that was computed at the raise, or null. */
     ALARM_LAST_ROW, /* The expected row of a retired key, as an array of the row and its `has_parts`. */
@@ -56,6 +58,7 @@ static inline bool alarm_has_event(const struct cell *cell)
 }
 
 enum alarm_transition { ALARM_RAISED, ALARM_REPEATED, ALARM_CLEARED, ALARM_REMOVED };
+extern const char *const alarm_transition_names[];
 struct alarm_output {
     struct cell *cell;
     enum alarm_transition transition;
@@ -69,6 +72,8 @@ struct alarm_context { /* The context of the stage. */
     const char *explanation; /* A static string that describes the effect of the latest event, for traces. */
     alarms_change_fn on_change; /* May be NULL. */
     void *observer;
+    struct alarm_plot *plot; /* NULL except in a replay. */
+    struct vm_held terms[PROGRAM_ALARM_TERMS_MAX]; /* The result of alarm_terms_read(). */
     struct blind_keys blind;
     /* The held parts during a test. `fresh` has only the values of the current event. */
     struct vm_held *held, *fresh;
@@ -119,6 +124,23 @@ void alarm_condition_commit(struct pipeline *p, struct stage *stage, struct cell
  * the work arena. Lowers *change_ms to their next change. */
 void alarm_condition_add_rows(struct pipeline *p, const struct stage *stage, struct cell *cell, int64_t time_ms,
                               struct event *event, int64_t *change_ms);
+
+/* ---- alarm_terms.c ---- */
+void alarm_terms_describe(const struct stage *stage, struct schema *schema);
+/* Fills the cell's slots from the event that has just been tested. */
+void alarm_terms_store(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event);
+/* Sets one of `values` per term. `cell` is NULL for the current event. The values borrow from the event, the cell and
+ * the work arena. */
+void alarm_terms_evaluate(struct pipeline *p, const struct stage *stage, const struct cell *cell,
+                          const struct event *event, struct vm_held *values);
+/* Evaluates the terms with the stored event and the rows of the latest test. All are null if no event is stored. The
+ * result is valid until the next call. */
+const struct vm_held *alarm_terms_read(struct pipeline *p, struct stage *stage, struct cell *cell);
+/* Returns false for a constant that could be a password. */
+bool alarm_term_is_shown(const struct program_alarm_term *term, struct value value);
+/* Writes a JSON object with the terms in the bit set `selected`, except for literals. */
+void alarm_terms_write(const struct program_alarm *alarm, uint32_t selected, const struct vm_held *values,
+                       struct json_writer *w);
 
 /* ---- alarm_output.c ---- */
 /* Builds the output and passes it to output->deliver. A raise also stores the labels, unless the cell has some. */

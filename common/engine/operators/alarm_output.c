@@ -1,6 +1,9 @@
 /* Builds the outputs of .alarm from a key's stored event, or from the key alone. */
 #include "common/engine/operators/alarm.h"
 
+const char *const alarm_transition_names[] = {
+    [ALARM_RAISED] = "raised", [ALARM_REPEATED] = "repeated", [ALARM_CLEARED] = "cleared", [ALARM_REMOVED] = "removed"};
+
 /* ---- The event of a key without a stored event ---- */
 /* Returns `map` with the value at the dotted path. A value that is not a map counts as an empty one. */
 static struct value with_path(struct work *work, struct value map, struct text path, struct value value)
@@ -91,15 +94,11 @@ static struct value_member *add_alarm_fields(struct pipeline *p, const struct st
                                              const struct alarm_output *output, bool has_parts,
                                              struct value_member *next)
 {
-    static const char *const transitions[] = {[ALARM_RAISED] = "raised",
-                                              [ALARM_REPEATED] = "repeated",
-                                              [ALARM_CLEARED] = "cleared",
-                                              [ALARM_REMOVED] = "removed"};
     const struct alarm_state *state = alarm_state_of(stage, output->cell);
     const struct value values[PROGRAM_ALARM_FIELDS] = {
         [PROGRAM_ALARM_NAME] = value_string(stage->op->type),
         [PROGRAM_ALARM_KEY] = key_value(&p->vm.work, cell_key(&stage->store, output->cell)),
-        [PROGRAM_ALARM_TRANSITION] = value_string(text_of(transitions[output->transition])),
+        [PROGRAM_ALARM_TRANSITION] = value_string(text_of(alarm_transition_names[output->transition])),
         [PROGRAM_ALARM_ACTIVE] = value_bool(state->is_active),
         [PROGRAM_ALARM_SINCE] = value_timestamp(state->since_ms),
         [PROGRAM_ALARM_LABELS] = retained_get(&output->cell->head[ALARM_LABELS], &p->vm.work)};
@@ -155,9 +154,12 @@ static void complete_output(struct pipeline *p, struct stage *stage, struct key 
 void alarm_output_run(struct pipeline *p, struct stage *stage, const struct alarm_output *output)
 {
     struct key key = cell_key(&stage->store, output->cell);
+    struct stage *upstream = p->alarms.announcing;
     ((struct alarm_context *)stage->context)->output = output;
+    p->alarms.announcing = output->transition == ALARM_REPEATED ? NULL : stage;
     if (alarm_has_event(output->cell))
         retained_event_deliver(p, stage, key, output->cell->head, complete_output);
     else
         deliver_key(p, stage, key, complete_output);
+    p->alarms.announcing = upstream;
 }

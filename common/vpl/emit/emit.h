@@ -103,6 +103,8 @@ struct program_code emit_truth_code(struct emitter *e, const struct expr *condit
 /* Returns the path index if `expr` is a plain field path, otherwise PROGRAM_NONE. */
 uint32_t emit_path_of(struct emitter *e, const struct expr *expr);
 struct program_argument emit_argument(struct emitter *e, const struct expr *expr);
+/* Returns the source of an expression as one line, which the program owns. See expr.from. */
+struct text emit_source_text(struct emitter *e, const struct expr *expr);
 /* Calls of aggregates or prev(), in source order. The operator supplies their results through OP_GIVEN. */
 struct stateful_calls {
     struct emitter *e;
@@ -142,10 +144,12 @@ void emit_looked_up(struct emitter *e, const struct text *segments, uint32_t cou
 struct program_table *emit_table_of(struct emitter *e, struct text name);
 void emit_tables(struct emitter *e); /* Completes the tables after all streams have been emitted. */
 
-/* ---- Alarms (emit_alarm.c) ---- */
+/* ---- Alarms (emit_alarm.c and emit_alarm_terms.c) ---- */
 /* Emits the conditions and durations of an alarm, and sets the members of *out that describe their held parts. */
 void emit_alarm_tests(struct emitter *e, const struct alarm_decl *decl, struct program_code *when,
                       struct program_alarm *out);
+/* Sets the members of *out that explain the alarm. Call it after emit_alarm_tests(). */
+void emit_alarm_terms(struct emitter *e, const struct op *op, struct program_alarm *out);
 
 /* ---- Streams (emit_stream.c) ---- */
 void emit_streams(struct emitter *e);

@@ -395,6 +395,19 @@ struct program_argument emit_argument(struct emitter *e, const struct expr *expr
     return (struct program_argument){.id = expr->id, .path = emit_path_of(e, expr), .code = emit_expr_code(e, expr)};
 }
 
+struct text emit_source_text(struct emitter *e, const struct expr *expr)
+{
+    OWNED(text_builder) line = {0};
+    bool is_indent = false;
+    for (uint32_t i = expr->from; i < expr->to; i++) {
+        char c = e->front->source.data[i];
+        bool is_blank = c == ' ' || c == '\t' || c == '\r' || c == '\n';
+        if (!is_indent || !is_blank) text_append_char(&line, c == '\n' || c == '\r' ? ' ' : c);
+        is_indent = c == '\n' || c == '\r' || (is_indent && is_blank);
+    }
+    return emit_text(e, text_builder_view(&line));
+}
+
 static bool collect_stateful_call(void *self, struct expr *expr)
 {
     struct stateful_calls *calls = self;

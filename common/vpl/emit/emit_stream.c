@@ -224,19 +224,6 @@ struct program_code emit_condition(struct emitter *e, const struct expr *conditi
     return emit_expr_code(e, condition);
 }
 
-static struct text clause_text(struct emitter *e, const struct expr *clause)
-{
-    OWNED(text_builder) line = {0};
-    bool is_indent = false;
-    for (uint32_t i = clause->from; i < clause->to; i++) {
-        char c = e->front->source.data[i];
-        bool is_blank = c == ' ' || c == '\t' || c == '\r' || c == '\n';
-        if (!is_indent || !is_blank) text_append_char(&line, c == '\n' || c == '\r' ? ' ' : c);
-        is_indent = c == '\n' || c == '\r' || (is_indent && is_blank);
-    }
-    return emit_text(e, text_builder_view(&line));
-}
-
 #define TERMS_MAX 8u /* Maximum number of terms shown for one clause. */
 
 struct terms {
@@ -253,7 +240,7 @@ static bool collect_term(void *self, struct expr *expr)
     bool has_table = (expr->kind == EXPR_ACCESS || expr->kind == EXPR_IS_NULL) && is_looked_up(expr->operands.items[0]);
     if (!has_table && !is_looked_up(expr) && !(expr->kind == EXPR_CALL && expr->is_given)) return true;
     if (expr->kind == EXPR_IS_NULL || terms->count == TERMS_MAX) return false;
-    struct text text = clause_text(terms->e, expr);
+    struct text text = emit_source_text(terms->e, expr);
     for (uint32_t i = 0; i < terms->count; i++)
         if (text_equal(terms->items[i].text, text)) return false;
     terms->items[terms->count++] = (struct program_term){.text = text, .code = emit_expr_code(terms->e, expr)};
@@ -268,7 +255,7 @@ static void emit_clauses(struct emitter *e, struct expr *expr, uint32_t branch)
     struct path_set reads = {0}, *outer = e->reads;
     e->reads = &reads;
     struct program_clause clause = {
-        .text = clause_text(e, expr), .code = emit_expr_code(e, expr), .line = expr->at.line, .branch = branch};
+        .text = emit_source_text(e, expr), .code = emit_expr_code(e, expr), .line = expr->at.line, .branch = branch};
     struct terms terms = {.e = e};
     expr_visit(expr, collect_term, &terms);
     clause.terms = emit_copy(e, terms.items, terms.count, sizeof *terms.items);
@@ -447,6 +434,7 @@ static struct program_operator emit_alarm(struct emitter *e, const struct stream
     for (uint32_t i = 0; i < decl->key_fields.count; i++) fields[i].path = emit_text(e, fields[i].path);
     struct program_alarm alarm = decl->settings;
     emit_alarm_tests(e, decl, &out.code, &alarm);
+    emit_alarm_terms(e, op, &alarm);
     alarm.has_expect = decl->expect != NULL;
     alarm.key_fields = fields;
     alarm.key_fields_count = decl->key_fields.count;

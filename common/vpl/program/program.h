@@ -572,6 +572,20 @@ struct program_followed { /* A table whose rows an alarm's expressions read. */
     const struct program_table *table;
     uint64_t id; /* Identifies the table and its lookup key across program versions. */
 };
+#define PROGRAM_ALARM_TERMS_MAX 32u /* Further values are not shown. */
+struct program_alarm_term { /* A value that explains an alarm, such as a field or an operand of a comparison. */
+    struct text text; /* The source text, joined into one line. NUL-terminated. */
+    struct program_code code; /* Reads the earlier terms with OP_HELD. */
+    uint32_t path; /* The path index if `code` only reads a field, otherwise PROGRAM_NONE. */
+    uint32_t axis; /* Terms that are compared with each other have the same number. */
+    uint32_t slot; /* Numbers the terms that each key stores. PROGRAM_NONE for the others. */
+    bool is_given; /* A call of prev() or latest(). */
+    bool is_constant, is_literal;
+};
+struct program_alarm_condition { /* A parameter that decides the transitions, such as `when` or `absent`. */
+    struct text name, text;
+    uint32_t terms; /* The terms that it reads, as a bit set. */
+};
 /* The operator's `code` is `when`, and its `items` are the labels. Both conditions yield truth values. */
 struct program_alarm {
     enum program_alarm_form form;
@@ -584,6 +598,9 @@ struct program_alarm {
     struct text shard; /* The topic filter in vpl_options.own_shard, or empty. */
     const struct program_key_field *key_fields;
     uint32_t key_fields_count;
+    const struct program_alarm_condition *conditions; /* In source order. There is at least one. */
+    const struct program_alarm_term *terms;
+    uint32_t conditions_count, terms_count, slots_count;
     bool stores_all_keys; /* The alarm is retested, or a duration is not constant. The members below require this. */
     bool is_retested; /* The expressions read a row or the clock, so they read the event only through held parts. */
     bool reads_clock;

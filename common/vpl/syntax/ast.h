@@ -105,8 +105,8 @@ struct map_entry_expr {
 struct expr {
     enum expr_kind kind;
     struct position at;
-    /* Byte range in the source. Set only for atoms, accesses, operands of `and` and complete expressions, otherwise
-     * 0. */
+    /* Byte range in the source. Set only for atoms, accesses, complete expressions and the operands of `and` and of
+     * comparisons, otherwise 0. */
     uint32_t from, to;
     enum opcode opcode; /* The operator of an EXPR_UNARY or EXPR_IS_NULL. */
     bool is_inclusive; /* True if an EXPR_RANGE includes its upper bound. */
@@ -132,7 +132,7 @@ struct expr {
     bool is_given;
     bool is_numeric; /* The value is used in arithmetic or ordering, possibly by a function that receives it. */
     bool has_null_branch; /* For RESOLVED_ITEM, true if the item reads its own result and has a `null` branch. */
-    uint32_t held; /* Set by the emitter for a held part of an alarm: the operand of OP_HELD plus 1. */
+    uint32_t held; /* Set by the emitter for a held part or a term of an alarm: the operand of OP_HELD plus 1. */
     uint64_t id; /* Identifies the value across program versions. See lineage.h. */
 };
 

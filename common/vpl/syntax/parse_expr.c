@@ -493,10 +493,8 @@ static struct expr *parse_compare(struct parser *p)
 static struct expr *parse_level(struct parser *p, enum level level)
 {
     if (level == LEVEL_UNARY) return parse_unary(p);
-    if (level == LEVEL_NOT) {
-        uint32_t first = p->at;
-        return with_source_range(p, parse_not(p), first);
-    }
+    uint32_t start = p->at;
+    if (level == LEVEL_NOT) return with_source_range(p, parse_not(p), start);
     if (level == LEVEL_COMPARE) return parse_compare(p);
     struct expr *first = parse_level(p, level + 1), *chain = NULL;
     if (first == NULL) return NULL;
@@ -505,7 +503,8 @@ static struct expr *parse_level(struct parser *p, enum level level)
         chain = extend_chain(p, chain, first, level, opcode, tokens);
         if (chain == NULL) return NULL;
     }
-    return chain == NULL ? first : chain;
+    struct expr *expr = chain == NULL ? first : chain;
+    return level == LEVEL_COALESCE ? with_source_range(p, expr, start) : expr;
 }
 
 static struct expr *parse_or(struct parser *p)

@@ -13,7 +13,8 @@
 
 struct listing {
     struct alarm_page page;
-    const char *id; /* The alarm in the path, or NULL. */
+    const char *id; /* The requested alarm, or NULL. */
+    bool wants_transitions;
     struct map queries; /* Maps the id of a worker to its struct query. */
     uint32_t pending;
     void (*done)(struct request *req, struct text page);
@@ -72,6 +73,7 @@ static void start_query(struct request *req, const struct worker *worker, struct
         if (http_request_query(req->received, filters[i], &value)) json_field_text(&w, filters[i], value);
     json_field_cstr(&w, "id", list->id);
     json_field_u64(&w, "limit", list->page.limit);
+    if (list->wants_transitions) json_field_bool(&w, "transitions", true);
     json_field_bool(&w, "omits_events", req->role < API_ROLE_OPERATOR);
     json_end_object(&w);
     list->pending++;
@@ -241,8 +243,12 @@ void api_alarms_list(struct request *req)
     uint64_t limit = LIMIT_ALARMS_PAGE_DEFAULT;
     struct text cursor;
     if (!api_query_u64(req, "limit", LIMIT_PAGE_MAX, &limit)) return;
+    if (!api_query_bool(req, "transitions", &list->wants_transitions)) return;
     list->page.limit = (uint32_t)limit;
-    if (limit == 0)
+    list->id = api_query_text(req, "id");
+    if (list->id != NULL && !alarm_id_parse(text_of(list->id), &(uint64_t){0}))
+        request_fail(req, 400, "invalid_parameter", "id must be the id of an alarm, which has 16 hexadecimal digits");
+    else if (limit == 0)
         request_fail(req, 400, "invalid_parameter", "limit must be from 1 to %u", LIMIT_PAGE_MAX);
     else if (http_request_query(req->received, "cursor", &cursor) && !alarm_page_set_cursor(&list->page, cursor))
         request_fail(req, 400, "invalid_parameter", "cursor must be the value of `next` in the previous response");

@@ -1,4 +1,4 @@
-/* The handler for backtests. It passes a pipeline's history to a sandbox that runs both programs
+/* The handler for backtests. It passes a pipeline's history to a sandbox that runs the programs
  * (coordinator/backtest.h), and streams the progress and the report as server-sent events. The next part of the history
  * is requested only after the sandbox has taken the previous one. */
 #include <inttypes.h>
@@ -169,6 +169,24 @@ static bool poll_slot(struct request *req, bool is_late)
     return is_late;
 }
 
+/* Reads either the program to compare, or the alarm to plot. */
+static bool read_subject(struct request *req, const struct spec_pipeline *deployed, struct backend_backtest *out)
+{
+    if (json_get(req->body, "alarm") == NULL)
+        return api_body_fields(req, "source files since") && api_read_programs(req, deployed, &out->programs);
+    if (!api_body_fields(req, "alarm key since") || !api_body_text(req, "alarm", &out->alarm) ||
+        !api_body_text(req, "key", &out->key))
+        return false;
+    if (out->alarm.length == 0) {
+        request_fail(req, 400, "invalid_request", "alarm must be the name of a stream with an alarm");
+        return false;
+    }
+    out->alarm = arena_text(&req->arena, out->alarm);
+    out->key = arena_text(&req->arena, out->key);
+    api_copy_deployed(req, deployed, &out->programs);
+    return true;
+}
+
 void api_pipeline_backtest(struct request *req)
 {
     OWNED(text_builder) name = {0};
@@ -181,9 +199,7 @@ void api_pipeline_backtest(struct request *req)
         request_fail(req, 404, "pipeline_not_found", "There is no pipeline '%s/%s'", req->args[0], req->args[1]);
         return;
     }
-    if (!api_body_fields(req, "source files since") || !api_body_text(req, "since", &since) ||
-        !api_read_programs(req, deployed, &b->backtest.programs))
-        return;
+    if (!read_subject(req, deployed, &b->backtest) || !api_body_text(req, "since", &since)) return;
     if (!history_parse_time(since, clock_wall_ms(), &b->backtest.since_ms)) {
         request_fail(req, 400, "invalid_request", "since " HISTORY_TIME_SYNTAX);
         return;

@@ -263,16 +263,20 @@ static bool read_messages(struct request *req, const struct json *events)
     return is_valid;
 }
 
-bool api_read_programs(struct request *req, const struct spec_pipeline *deployed, struct backend_programs *out)
+void api_copy_deployed(struct request *req, const struct spec_pipeline *deployed, struct backend_programs *out)
 {
     OWNED(text_builder) masked = {0};
-    if (!api_body_text(req, "source", &out->source) || !read_files(req, deployed, &out->files)) return false;
-    out->source = arena_text(&req->arena, out->source);
-    if (deployed == NULL) return true;
     /* Mask secrets, because a stream could emit a global variable that holds a password. */
     vpl_append_masked(&masked, text_of(deployed->source));
     out->previous = arena_text(&req->arena, text_builder_view(&masked));
     out->previous_files = copy_files(req, &deployed->files);
+}
+
+bool api_read_programs(struct request *req, const struct spec_pipeline *deployed, struct backend_programs *out)
+{
+    if (!api_body_text(req, "source", &out->source) || !read_files(req, deployed, &out->files)) return false;
+    out->source = arena_text(&req->arena, out->source);
+    if (deployed != NULL) api_copy_deployed(req, deployed, out);
     return true;
 }
 

@@ -1,5 +1,7 @@
-"""Tests the alarm pages in headless Chromium, with 10,000 active alarms."""
+"""Tests the alarm pages in headless Chromium, with 10,000 active alarms, and the replay of an alarm."""
+import math
 import os
+import time
 
 from tests.harness.alarms import low_level, publish, set_levels, wait_total
 from tests.harness.browser import Page
@@ -13,6 +15,15 @@ OVERHEATED = (
     'stream Overheated = Pump.from(mq, topic: "pumps/+").partition_by(topic(1))\n'
     '    .alarm(when: celsius > 80, labels: {severity: "critical"})'
 )
+FREEZERS = """\
+stream In = Freezer.from(mq, topic: "freezers", time: at)
+stream Warm = In.partition_by(id)
+    .alarm(when: celsius > -15 and not defrosting and door != "ajar", clear: celsius < -17, labels: {severity, hall})
+    .select(key).to(mq, topic: "alarms")
+stream Silent = In.partition_by(id).alarm(absent: 10m, labels: {severity: "Warning"}).to(mq, topic: "alarms")
+"""
+OPEN = "open" if os.environ.get("PERUN_PICTURES") else "<b>open"
+SEVERITIES = {"CRITICAL": "critical", "error": "major", "Minor": "warning", "info": "info", "7": "other"}
 
 
 def review(page, name):
@@ -52,10 +63,7 @@ def test_ten_thousand_alarms_are_counted_paged_searched_and_removed(tmp_path):
         newest = [alarm["key"] for alarm in api.get("alarms").json["alarms"]]
         wait_until(lambda: page.texts(KEYS) == newest[:50])
         review(page, "alarms")
-        if os.environ.get("PERUN_PICTURES"):
-            page("Emulation.setDeviceMetricsOverride", width=1280, height=480, deviceScaleFactor=1, mobile=False)
-            page.screenshot(ROOT / "docs/pictures/alarms.png")
-        page.click("#next")
+        page.click("#alarms [name=next]")
         wait_until(lambda: page.texts(KEYS) == newest[50:], 60, "the second page")
         page.fill("#search", str(LARGE_ID))
         wait_until(lambda: page.texts(KEYS) == [str(LARGE_ID)], 60, "the exact id")
@@ -91,4 +99,61 @@ def test_ten_thousand_alarms_are_counted_paged_searched_and_removed(tmp_path):
         page.wait_text("Alarm status unknown", ".verdict h1")
         page.review("alarms-unknown")
         # A poll can reach the page of the removed alarm, which responds with 404.
+        assert [p for p in page.problems if p.get("entry", {}).get("source") != "network"] == []
+
+
+def freezer_readings():
+    """Returns 50 minutes of readings. Freezer f1 is warm once in between, and the others are warm at the end."""
+    start_ms = int(time.time() - 3000) * 1000
+    common = {"hall": "north", "defrosting": False, "door": "shut"}
+    readings = [common | {"id": "f9", "celsius": -20, "at": start_ms}]
+    for n in range(300):
+        celsius = round(-19 + math.sin(n / 9) + 8 * math.exp(-(((n - 200) / 15) ** 2)), 1)
+        state = {"defrosting": 50 < n < 70, "door": OPEN if 180 < n < 205 else "shut", "at": start_ms + n * 10000}
+        readings.append(common | state | {"id": "f1", "celsius": celsius, "severity": "critical"})
+    for n, severity in enumerate(SEVERITIES):
+        readings.append(
+            common | {"id": f"f{n + 2}", "celsius": -14 + n, "severity": severity, "at": start_ms + 3000000}
+        )
+    return readings
+
+
+def test_an_alarm_shows_its_values_and_is_replayed_after_it_has_cleared(tmp_path):
+    with Cluster(coordinators=1, workers=1) as cluster, Page(tmp_path) as page:
+        cluster.add_mqtt_connector()
+        cluster.deploy("plant", {"freezers": FREEZERS})
+        publish(cluster, freezer_readings(), "freezers")
+        page.open(f"{cluster.api().url}/ui/#/alarms")
+        page.wait_text("6 active alarms", "h1")
+        page.wait_text("celsius: -14 defrosting: false door: shut", "#alarms")
+        for text, level in SEVERITIES.items():
+            assert text in page.texts(f"#alarms .severity.{level}")
+        wait_until(lambda: page.texts("#transitions .state") == ["raised"] * 5 + ["cleared", "raised", "raised"])
+        review(page, "alarms-explained")
+        if os.environ.get("PERUN_PICTURES"):
+            page("Emulation.setDeviceMetricsOverride", width=1280, height=900, deviceScaleFactor=1, mobile=False)
+            page.screenshot(ROOT / "docs/pictures/alarms.png")
+
+        page.click("#transitions tr:has(.ic-run) a")
+        page.wait_text("This alarm is no longer active.", "#summary")
+        page.click("#alarm-replay [value='1h']")
+        page.wait_text("with 300 events for this key", "#reach")
+        assert "The history reaches back only" in page.text("#reach")
+        wait_until(lambda: {"true", OPEN} <= set(page.texts("#plots .dygraph-axis-label")), 60, "the plots")
+        assert page.texts("#plots .series span") == ["celsius", "limit", "limit", "defrosting", "door"]
+        assert page.texts("#plots .chart:first-child .series em") == ["Raised", "Cleared"]
+        review(page, "alarm-replay")
+        if os.environ.get("PERUN_PICTURES"):
+            page.screenshot(ROOT / "docs/pictures/alarm-replay.png")
+        page.click("#replayed summary")
+        first_warm = next(r["celsius"] for r in freezer_readings() if r["celsius"] > -15)
+        page.wait_text(f"Raised\tcelsius: {first_warm:g},", "#replayed")
+
+        page.click(".crumb a")
+        page.click(".chips a[href$=Silent]")
+        page.wait_text("1 matching alarm", "h1")
+        page.click(".alarms tbody a")
+        page.click("#alarm-replay [value='24h']")
+        wait_until(lambda: page.texts("#plots .series span") == ["Time since the last event (s)", "absent (s)"])
+        review(page, "alarm-absent")
         assert [p for p in page.problems if p.get("entry", {}).get("source") != "network"] == []

@@ -49,6 +49,10 @@ def test_pages_list_each_alarm_of_all_shards_once_and_newest_first():
             **{"id": 0, "since": 0, "event_age_ms": 0, "group": "other", "pipeline": "p", "alarm": "Empty", "line": 2},
             **{"key": "Silo-1", "state": "active", "labels": {"zone": "South"}, "topic": "silos"},
             "event": {"id": "Silo-1", "level": 1, "zone": "South"},
+            "conditions": [
+                {"name": "when", "expression": "level < 10", "values": {"level": 1}},
+                {"name": "clear", "expression": "level > 20", "values": {"level": 1}},
+            ],
         }
         assert api.get(f"alarms/{silo['id']}").json["key"] == "Silo-1"
         totals = {"search=silo": 1, "search=SOUTH": 1, "search=249": 13, "key=249": 1, "pipeline=plain": 0}

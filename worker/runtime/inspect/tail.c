@@ -103,7 +103,10 @@ void tail_free(struct tail *tail)
     if (tail == NULL) return;
     drop_idle_readers(tail, UINT64_MAX);
     map_free(&tail->readers);
-    for (uint32_t i = 0; tail->recent != NULL && i < TAIL_RECENT_MAX; i++) text_builder_free(&tail->recent[i].memory);
+    for (uint32_t i = 0; tail->recent != NULL && i < TAIL_RECENT_MAX; i++) {
+        text_builder_free(&tail->recent[i].memory);
+        text_builder_free(&tail->recent[i].transition_memory);
+    }
     free(tail->recent);
     text_builder_free(&tail->scratch);
     (void)pthread_mutex_destroy(&tail->lock);
@@ -268,6 +271,14 @@ void tail_on_output(const struct runner *runner, const struct pipeline_output *o
     tail->replica = runner->replica;
     if (UNLIKELY(tail_is_active(tail))) add_to_readers(runner, output, &preview);
     store_recent(tail, preview, inspect_output_json(output, &tail->scratch), preview_now_ms(runner));
+    struct tail_recent *stored = &tail->recent[(tail->count - 1) % TAIL_RECENT_MAX];
+    stored->has_transition = alarms_take_transition(output, &stored->transition_memory, &stored->transition);
+}
+
+const struct tail_recent *tail_find_recent(const struct tail *tail, uint64_t number)
+{
+    bool is_kept = number > 0 && number <= tail->count && tail->count - number < TAIL_RECENT_MAX;
+    return is_kept ? &tail->recent[(number - 1) % TAIL_RECENT_MAX] : NULL;
 }
 
 void tail_on_refused(const struct channel *channel, const struct connection_publication *publication,

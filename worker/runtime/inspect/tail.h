@@ -10,6 +10,7 @@
 #include <pthread.h>
 
 #include "common/base/map.h"
+#include "common/engine/alarms.h"
 #include "worker/runtime/inspect/preview.h"
 
 #define TAIL_RECENT_MAX 100u
@@ -19,6 +20,9 @@ struct tail_recent {
     struct text fields;
     uint64_t loop_ms;
     struct text_builder memory; /* Holds the data of `preview` and `fields`, and is reused for later outputs. */
+    bool has_transition; /* The output is the first that a transition of an alarm has caused. */
+    struct alarm_record transition;
+    struct text_builder transition_memory;
 };
 
 struct tail {
@@ -72,5 +76,7 @@ static inline bool tail_is_active(const struct tail *tail)
     return tail != NULL && atomic_load_explicit(&tail->has_readers, memory_order_relaxed);
 }
 void tail_on_output(const struct runner *runner, const struct pipeline_output *output);
+/* Returns the recent output with this number, or NULL if it is not kept. The newest has the number tail->count. */
+const struct tail_recent *tail_find_recent(const struct tail *tail, uint64_t number);
 void tail_on_refused(const struct channel *channel, const struct connection_publication *publication,
                      const char *response);

@@ -9,6 +9,7 @@
 #include "worker/connectors/api/activity.h"
 #include "worker/runtime/feed/feed_data.h"
 #include "worker/runtime/input/cursor.h"
+#include "worker/runtime/inspect/tail.h"
 #include "worker/runtime/runner.h"
 #include "worker/runtime/runner_data.h"
 
@@ -42,7 +43,8 @@ static bool key_matches(struct text json, const char *wanted)
     return has_text(key, wanted);
 }
 
-static bool is_selected(struct alarm_listing *listing, const struct alarm_view *view, uint64_t id)
+/* `labels` are searched if the view has none. */
+static bool is_selected(struct alarm_listing *listing, const struct alarm_view *view, uint64_t id, struct text labels)
 {
     const struct alarm_filter *filter = listing->filter;
     if ((filter->has_id && filter->id != id) || (filter->alarm != NULL && !text_is(view->stream, filter->alarm)) ||
@@ -52,7 +54,8 @@ static bool is_selected(struct alarm_listing *listing, const struct alarm_view *
     text_builder_clear(&listing->scratch);
     text_append_format(&listing->scratch, "%.*s\n%.*s\n", TEXT_ARGS(view->stream), TEXT_ARGS(view->key));
     if (view->handle != NULL) alarm_view_labels(view, &listing->scratch);
-    return strcasestr(listing->scratch.data, filter->search) != NULL;
+    text_append(&listing->scratch, labels);
+    return strcasestr(text_builder_cstr(&listing->scratch), filter->search) != NULL;
 }
 
 static void put_event(struct json_writer *w, const struct alarm_view *view)
@@ -84,7 +87,7 @@ static void on_blind(void *self, const struct alarm_view *view)
     OWNED(text_builder) json = {0};
     struct alarm_listing *listing = self;
     struct json_writer w = json_writer_of(&json);
-    if (!is_selected(listing, view, 0)) return;
+    if (!is_selected(listing, view, 0, TEXT(""))) return;
     json_begin_object(&w);
     put_name(&w, listing, view);
     json_end_object(&w);
@@ -108,9 +111,43 @@ static void add_alarm(struct alarm_listing *listing, const struct alarm_view *vi
         json_field_null(&w, "event_age_ms");
     else
         json_field_u64(&w, "event_age_ms", (uint64_t)clock_later((int64_t)clock_wall_ms() - view->event_ms, 0));
+    alarm_view_conditions(view, !listing->filter->omits_events, &w);
     if (!listing->filter->omits_events) put_event(&w, view);
     json_end_object(&w);
     alarm_page_add(&listing->page, rank, text_builder_view(&json));
+}
+
+static void add_transition(struct alarm_listing *listing, const struct alarm_record *record, uint64_t number)
+{
+    OWNED(text_builder) json = {0};
+    struct json_writer w = json_writer_of(&json);
+    struct alarm_view view = {.stream = record->stream, .line = record->line, .key = record->key};
+    uint64_t id = id_of(listing->runner, &view);
+    struct alarm_rank rank = {clock_later(record->time_ms, 0), id - number};
+    char digits[ALARM_ID_BYTES];
+    if (!is_selected(listing, &view, id, record->labels)) return;
+    listing->page.total++;
+    if (!alarm_page_wants(&listing->page, rank)) return;
+    json_begin_object(&w);
+    json_field_text(&w, "id", alarm_id_format(id, digits));
+    put_name(&w, listing, &view);
+    json_field_cstr(&w, "state", record->transition);
+    json_field_time(&w, "since", (uint64_t)rank.since_ms);
+    json_field_u64(&w, "number", number);
+    json_put_key(&w, "labels");
+    inspect_put_json(&w, record->labels);
+    json_field_null(&w, "event_age_ms");
+    json_end_object(&w);
+    alarm_page_add(&listing->page, rank, text_builder_view(&json));
+}
+
+static void add_transitions(struct alarm_listing *listing)
+{
+    const struct tail *tail = listing->runner->tail;
+    const struct tail_recent *recent;
+    if (tail == NULL) return;
+    for (uint64_t number = tail->count; (recent = tail_find_recent(tail, number)) != NULL; number--)
+        if (recent->has_transition) add_transition(listing, &recent->transition, number);
 }
 
 static void count_alarm(struct alarm_listing *listing, struct text stream)
@@ -125,12 +162,12 @@ static void on_listed(void *self, const struct alarm_view *view)
     struct alarm_listing *listing = self;
     struct alarm_rank rank = {clock_later(view->since_ms, 0), id_of(listing->runner, view)};
     if (listing->is_second_pass) {
-        if (alarm_page_wants(&listing->page, rank) && is_selected(listing, view, rank.id))
+        if (alarm_page_wants(&listing->page, rank) && is_selected(listing, view, rank.id, TEXT("")))
             add_alarm(listing, view, rank);
         return;
     }
     count_alarm(listing, view->stream);
-    if (!is_selected(listing, view, rank.id)) return;
+    if (!is_selected(listing, view, rank.id, TEXT(""))) return;
     listing->page.total++;
     alarm_page_add(&listing->page, rank, TEXT(""));
 }
@@ -156,6 +193,10 @@ enum alarm_progress alarm_listing_continue(struct alarm_listing *listing)
     if (runner->member->is_converting) return ALARMS_UNAVAILABLE;
     /* The shards that replace a frozen runner list its alarms. */
     if (runner->data->is_frozen && listing->position == 0 && !listing->is_second_pass) return ALARMS_LISTED;
+    if (listing->filter->wants_transitions) {
+        add_transitions(listing);
+        return ALARMS_LISTED;
+    }
     for (uint32_t i = 0; i < CALLS_PER_SLICE; i++) {
         if (!alarms_list(runner->pipeline, &listing->position, on_listed, listing)) continue;
         if (listing->is_second_pass) return ALARMS_LISTED;

@@ -10,7 +10,8 @@ struct alarm_filter { /* See docs/reference/api/alarms.md. The strings may be NU
     const char *alarm, *key, *search;
     bool has_id;
     uint64_t id;
-    bool omits_events;
+    bool omits_events; /* Also omits the values of the conditions. */
+    bool wants_transitions; /* Lists the transitions among the recent outputs instead of the active alarms. */
 };
 
 struct alarm_listing { /* Set the first three fields in a zeroed struct. */

@@ -928,6 +928,26 @@ TEST(listing_and_rendering_change_nothing)
     CHECK(!program_alarms_before(t.program, 2, 2, is_source));
 }
 
+static void put_conditions(void *self, const struct alarm_view *view)
+{
+    alarm_view_conditions(view, true, &(struct json_writer){.out = self});
+}
+
+TEST(the_values_of_prev_are_part_of_the_state)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, KEYED ".alarm(when: t > prev(t))");
+    EXPECT("", SEND, 100, "d/a", "{\"t\":1}");
+    EXPECT("a:raised@101 ", SEND, 101, "d/a", "{\"t\":2}");
+    EXPECT("", SEND, 102, "d/a", "{}");
+    for (uint32_t i = 0; i < ARRAY_COUNT(t.pipelines); i++) {
+        OWNED(text_builder) json = {0};
+        CHECK(alarms_list(t.pipelines[i], &(uint64_t){0}, put_conditions, &json));
+        CHECK_STR(text_builder_cstr(&json), "\"conditions\":[{\"name\":\"when\",\"expression\":\"t > prev(t)\","
+                                            "\"values\":{\"t\":2,\"prev(t)\":1}}]");
+    }
+}
+
 static void count_view(void *self, const struct alarm_view *view UNUSED)
 {
     (*(uint32_t *)self)++;
