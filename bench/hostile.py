@@ -12,7 +12,8 @@ import tempfile
 import cbor2
 import msgpack
 
-from bench.engine import HEAD, PERUN, row
+from bench.engine import HEAD, row
+from tests.harness.cluster import binary
 from tests.harness.payloads import descriptor_set, protobuf, sparkplug
 
 SIZE = (1 << 20) - 4096
@@ -166,7 +167,7 @@ def program(arguments, operators):
     return source + (operators or '\nstream L = E.from(Mq, topic: "other").lookup(S, on: id)' + TO)
 
 
-def instructions(perun, folder, messages):
+def instructions(folder, messages):
     """Returns the instructions that the engine spends on the messages."""
     with open(f"{folder}/events.evt", "w") as events:
         for topic, payload in messages if isinstance(messages, list) else [("in/1", messages)]:
@@ -176,13 +177,13 @@ def instructions(perun, folder, messages):
     counted = [f"--toggle-collect={name}" for name in ("pipeline_input", "pipeline_next", "pipeline_advance")]
     valgrind = ["valgrind", "--tool=callgrind", "--callgrind-out-file=/dev/null", *counted]
     run = subprocess.run(
-        [*valgrind, perun, "simulate", "-q", "rule.vpl", "events.evt"], cwd=folder, capture_output=True
+        [*valgrind, binary(), "simulate", "-q", "rule.vpl", "events.evt"], cwd=folder, capture_output=True
     )
     assert run.returncode == 0, run.stderr.decode()
     return int(re.search(rb"Collected : (\d+)", run.stderr)[1])
 
 
-def run(quick, only=None, perun=PERUN):
+def run(quick, only=None):
     size, rows = SIZE // 4 if quick else SIZE, []
     with tempfile.TemporaryDirectory() as folder:
         with open(f"{folder}/schema.desc", "wb") as schema:
@@ -192,7 +193,7 @@ def run(quick, only=None, perun=PERUN):
                 continue
             with open(f"{folder}/rule.vpl", "w") as rule:
                 rule.write(program(arguments, operators))
-            small, large = (instructions(perun, folder, make(n)) / n for n in (size // 4, size))
+            small, large = (instructions(folder, make(n)) / n for n in (size // 4, size))
             rows += [
                 row(f"{name}.per_byte", large, "instr", 1),
                 row(f"{name}.growth", large / small, "x", 1, GROWTH_MAX),

@@ -1,9 +1,20 @@
 """Smoke tests for the benchmarks that use the test harness and the drills. Performance is not checked here."""
 import shutil
+import subprocess
+import sys
 
 import pytest
 
 from bench import cluster, control, dashboard, failover, sharing, sizing, standby
+from tests.harness.process import ROOT
+
+
+def test_scripts_that_ci_does_not_run_can_be_imported():
+    folders = "bench", "tests/drills", "tests/fleet", "tests/operations"
+    paths = [path.relative_to(ROOT) for folder in folders for path in sorted((ROOT / folder).rglob("*.py"))]
+    script = "\n".join("import " + ".".join(path.with_suffix("").parts) for path in paths)
+    result = subprocess.run([sys.executable, "-Bc", script], cwd=ROOT, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
 
 
 def test_failover_benchmark_runs(monkeypatch):
