@@ -18,6 +18,7 @@
 #include "worker/runtime/input/acks.h"
 #include "worker/runtime/input/batch.h"
 #include "worker/runtime/input/evaluate.h"
+#include "worker/runtime/input/inject.h"
 #include "worker/runtime/input/input.h"
 #include "worker/runtime/input/listening.h"
 #include "worker/runtime/input/timekeeping.h"
@@ -602,13 +603,6 @@ static void start(struct runner *runner)
     start_logging(runner);
     health_inherit_discards(runner);
     if (runner->is_carrier) feed_set_members(runner->feed, text_of(runner->handoff.members), clock_wall_ms());
-}
-
-void runner_set_members(struct runner *carrier, struct text ids)
-{
-    if (runner_is_closing(carrier)) return;
-    feed_set_members(carrier->feed, ids, timekeeping_peek(carrier));
-    runner_batch_end(carrier);
 }
 
 /* The broker's access rules may have changed since the member's last attempt. */

@@ -7,9 +7,11 @@
 #include "common/engine/shared_input.h"
 #include "worker/connectors/api/activity.h"
 #include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/input/batch.h"
 #include "worker/runtime/input/cursor.h"
 #include "worker/runtime/input/evaluate.h"
 #include "worker/runtime/input/input_queue.h"
+#include "worker/runtime/input/timekeeping.h"
 #include "worker/runtime/loading/seen_topics.h"
 #include "worker/runtime/phases.h"
 #include "worker/runtime/runner.h"
@@ -139,6 +141,13 @@ void feed_set_members(struct feed *feed, struct text ids, uint64_t time_ms)
         if (member != NULL && !member->is_listed && !is_in_use(member))
             member_change(member, MEMBER_REMOVED, (struct bytes){0});
     }
+}
+
+void runner_set_members(struct runner *carrier, struct text ids)
+{
+    if (runner_is_closing(carrier)) return;
+    feed_set_members(carrier->feed, ids, timekeeping_peek(carrier));
+    runner_batch_end(carrier);
 }
 
 void member_on_closed(struct member *member, uint64_t time_ms)

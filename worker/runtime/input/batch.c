@@ -160,34 +160,6 @@ void runner_resume_inputs(struct runner *runner)
     }
 }
 
-static void continue_injection(struct runner *runner)
-{
-    struct injection *injection = runner->data->pending_injection;
-    if (runner_inject_slice(runner, injection)) runner->data->pending_injection = injection->next;
-    runner_batch_end(runner);
-    if (runner->data->pending_injection == injection) return;
-    injection->task.run = injection->on_done;
-    runner_respond(runner, &injection->task, &injection->result);
-}
-
-void runner_finish_injection(struct runner *runner)
-{
-    while (runner->data->pending_injection != NULL) continue_injection(runner);
-}
-
-void runner_inject(struct runner *runner, struct injection *injection)
-{
-    struct injection **last = &runner->data->pending_injection;
-    while (*last != NULL) last = &(*last)->next;
-    *last = injection;
-    /* An injected event waits for the inputs that arrived before it. */
-    if (runner->data->pending_injection == injection && (runner->data->loads.is_active || runner_is_behind(runner)))
-        runner_set_due(runner, 0);
-    else if (runner->data->pending_injection == injection)
-        continue_injection(runner);
-    if (runner_is_closing(runner)) runner_finish_injection(runner);
-}
-
 static bool has_retired_connection(const struct runner *runner)
 {
     for (uint32_t i = 0; i < runner->channels_count; i++)
@@ -204,7 +176,7 @@ static void catch_up(struct runner *runner)
         return;
     }
     start_slice(runner);
-    if (data->is_paused && data->pending_injection != NULL) continue_injection(runner);
+    if (data->is_paused && data->pending_injection != NULL) runner_continue_injection(runner);
     cursor_advance(runner);
     runner_batch_end(runner);
     runner_resume_inputs(runner);
@@ -257,7 +229,7 @@ static void on_due(uv_timer_t *timer)
     }
     start_slice(runner);
     if (is_injecting)
-        continue_injection(runner);
+        runner_continue_injection(runner);
     else
         run_timers(runner);
     if (was_yielding) runner_resume_inputs(runner);

@@ -18,5 +18,4 @@ bool channel_can_take(void *self);
 void channel_on_batch_end(void *self);
 void runner_batch_end(struct runner *runner);
 void runner_advance_soon(struct runner *runner); /* Advances the clock even if no timer is due. */
-void runner_finish_injection(struct runner *runner); /* Completes pending injections without yielding. */
 void runner_resume_inputs(struct runner *runner); /* Call when backpressure may have ended. */

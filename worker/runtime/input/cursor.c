@@ -35,7 +35,8 @@ void cursor_start(struct member *member, uint64_t time_ms)
     member->waiting.is_valid = false;
 }
 
-void cursor_take(struct member *member, uint64_t time_ms)
+/* Moves the cursor past its next input. */
+static void cursor_take(struct member *member, uint64_t time_ms)
 {
     member->cursor.index++;
     member->cursor.sequence++;

@@ -18,9 +18,8 @@ static inline void runner_log(const struct runner *runner, struct input_record r
     member_log(runner->member, record);
 }
 void feed_end_run(struct feed *feed, bool has_caught_up); /* Logs feed.run, if there is one. */
-/* Ends a series of cursor_take calls, and removes the inputs that no member needs. */
+/* Call after the cursor has moved. Removes the inputs that no member needs. */
 void cursor_finish(struct member *member, bool has_caught_up);
-void cursor_take(struct member *member, uint64_t time_ms); /* Moves the cursor past its next input. */
 void cursor_start(struct member *member, uint64_t time_ms); /* Makes the member behind, unless it already is. */
 
 bool cursor_can_advance(const struct runner *runner);

@@ -12,6 +12,7 @@
 #include "worker/runtime/input/injection_keys.h"
 #include "worker/runtime/input/timekeeping.h"
 #include "worker/runtime/inspect/trace.h"
+#include "worker/runtime/output/deferred.h"
 #include "worker/runtime/runner.h"
 #include "worker/runtime/runner_data.h"
 #include "worker/runtime/state/alarms.h"
@@ -69,7 +70,8 @@ static uint64_t event_time_ms(struct runner *runner)
     return cursor->is_behind ? cursor->time_ms : now_ms; /* Reading the clock can make a member fall behind. */
 }
 
-bool runner_inject_slice(struct runner *runner, struct injection *injection)
+/* Injects the next events for one slice. Returns true if none remain. */
+static bool inject_slice(struct runner *runner, struct injection *injection)
 {
     uint64_t start_ns = clock_monotonic_ns(), first_step = pipeline_steps(runner->pipeline);
     if (injection->removes_alarm) {
@@ -97,4 +99,32 @@ bool runner_inject_slice(struct runner *runner, struct injection *injection)
     }
     injection->processing_us += (clock_monotonic_ns() - start_ns) / 1000;
     return i == injection->events_count;
+}
+
+void runner_continue_injection(struct runner *runner)
+{
+    struct injection *injection = runner->data->pending_injection;
+    if (inject_slice(runner, injection)) runner->data->pending_injection = injection->next;
+    runner_batch_end(runner);
+    if (runner->data->pending_injection == injection) return;
+    injection->task.run = injection->on_done;
+    runner_respond(runner, &injection->task, &injection->result);
+}
+
+void runner_finish_injection(struct runner *runner)
+{
+    while (runner->data->pending_injection != NULL) runner_continue_injection(runner);
+}
+
+void runner_inject(struct runner *runner, struct injection *injection)
+{
+    struct injection **last = &runner->data->pending_injection;
+    while (*last != NULL) last = &(*last)->next;
+    *last = injection;
+    /* An injected event waits for the inputs that arrived before it. */
+    if (runner->data->pending_injection == injection && (runner->data->loads.is_active || runner_is_behind(runner)))
+        runner_advance_soon(runner);
+    else if (runner->data->pending_injection == injection)
+        runner_continue_injection(runner);
+    if (runner_is_closing(runner)) runner_finish_injection(runner);
 }

@@ -3,6 +3,7 @@
 
 #include "worker/runtime/runner.h"
 
-/* Injects the next events for one slice. Returns true if none remain. */
-bool runner_inject_slice(struct runner *runner, struct injection *injection);
+/* Runs one slice of runner_data.pending_injection, which must be set, and responds if that completes it. */
+void runner_continue_injection(struct runner *runner);
+void runner_finish_injection(struct runner *runner); /* Completes pending injections without yielding. */
 void runner_replay_event(struct runner *runner, const struct input_record *event); /* Applies INPUT_EVENT. */

@@ -134,8 +134,9 @@ uint64_t input_queue_count_messages(struct member *member)
 
 /* ---- Discards ---- */
 
-/* An unreadable record counts as a message. */
-void input_queue_count_losses(struct feed *feed, struct queue_range range, struct bytes_buffer *out)
+/* Writes the payload of the INPUT_DISCARD record for this range to *out, which must be empty. An unreadable record
+ * counts as a message. */
+static void count_losses(struct feed *feed, struct queue_range range, struct bytes_buffer *out)
 {
     size_t bytes = feed->members_count * sizeof(uint64_t);
     uint64_t *counts = memset(bytes_buffer_reserve(out, bytes), 0, bytes), sequence;
@@ -170,7 +171,7 @@ bool input_queue_load(struct feed *feed, struct bytes in)
 void input_queue_discard(struct feed *feed, struct queue_range range, const char *cause, const char *fix)
 {
     OWNED(bytes_buffer) counts = {0};
-    input_queue_count_losses(feed, range, &counts);
+    count_losses(feed, range, &counts);
     runner_log_discard(feed->runner, &(struct input_record){.kind = INPUT_DISCARD,
                                                             .channel = INPUT_QUEUE_INDEX,
                                                             .position.offset = range.index,

@@ -34,8 +34,6 @@ MUST_CHECK int input_queue_read(struct feed *feed, const struct runner *runner, 
 const struct connection_filter *runner_match(const struct runner *runner, struct text topic);
 /* True for a message that the member subscribes to. A member without a runner reads every message. */
 bool member_reads(const struct member *member, const struct input_record *record);
-/* Writes the payload of the INPUT_DISCARD record for this range to *out, which must be empty. */
-void input_queue_count_losses(struct feed *feed, struct queue_range range, struct bytes_buffer *out);
 void input_queue_write(const struct feed *feed, struct bytes_buffer *out); /* Includes the cursor of member 0. */
 bool input_queue_load(struct feed *feed, struct bytes in); /* Returns false if the bytes are malformed. */
 

@@ -140,7 +140,8 @@ void runner_dead_letter(struct runner *runner, uint32_t connector, struct text t
 }
 
 /* ---- Refused outputs ---- */
-void runner_log_refused(struct runner *runner, struct text connector, struct text topic, const char *reason)
+/* Logs a refused output, with a rate limit. */
+static void runner_log_refused(struct runner *runner, struct text connector, struct text topic, const char *reason)
 {
     uint64_t now_ms = uv_now(&runner->thread->loop);
     if (runner->data->last_refusal_ms != 0 && now_ms - runner->data->last_refusal_ms < SAMPLE_EVERY_MS) {

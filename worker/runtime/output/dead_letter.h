@@ -33,8 +33,6 @@ void runner_dead_letter(struct runner *runner, uint32_t connector, struct text t
 void channel_on_refused(void *self, const struct connection_publication *publication, const char *reason);
 void channel_on_undelivered(void *self, const struct connection_publication *publication);
 void channel_on_downgraded(void *self, struct text topic, const char *feature);
-/* Logs a refused output, with a rate limit. */
-void runner_log_refused(struct runner *runner, struct text connector, struct text topic, const char *reason);
 void runner_on_invalid_output(void *self, uint32_t connector, struct text topic, struct bytes payload,
                               const char *cause);
 /* Publishes the dead letters that channel_on_refused queued. */

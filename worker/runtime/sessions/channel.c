@@ -393,13 +393,24 @@ void channel_on_connected(void *self, bool has_session)
     retained_on_subscribe(channel, has_session ? SUBSCRIBE_RESUMED_SESSION : SUBSCRIBE_NEW_SESSION);
     channel_subscribe(channel);
 }
+static bool is_sibling(const struct channel *channel, const struct channel *other)
+{
+    return other != channel && channel_has_session_id(other, text_of(channel->data->session.id));
+}
+static void mark_siblings(const struct channel *disconnected)
+{
+    for (uint32_t i = 0; !disconnected->is_retired && i < disconnected->runner->channels_count; i++) {
+        const struct channel *other = disconnected->runner->channels[i];
+        other->data->has_lost_sibling |= other->data->connection != NULL && is_sibling(disconnected, other);
+    }
+}
 /* Handles the end of an established connection and checks for a session takeover. */
 static void channel_on_disconnect(struct channel *channel, enum connection_end end, const char *reason)
 {
     struct takeover_others others = channel_others(channel);
     OWNED(text_builder) cause = {0};
     channel->data->permission = CONNECT_WITHHELD;
-    channel_mark_siblings(channel);
+    mark_siblings(channel);
     channel_replicate_hint(channel);
     text_append_cstr(&cause, reason);
     bool is_reported = end == CONNECTION_TAKEN_OVER;
@@ -668,17 +679,4 @@ struct channel *runner_find_session(const struct runner *runner, struct text id,
         if (text_is(id, session->id) && session->address == address) return runner->channels[i];
     }
     return NULL;
-}
-
-static bool is_sibling(const struct channel *channel, const struct channel *other)
-{
-    return other != channel && channel_has_session_id(other, text_of(channel->data->session.id));
-}
-
-void channel_mark_siblings(const struct channel *disconnected)
-{
-    for (uint32_t i = 0; !disconnected->is_retired && i < disconnected->runner->channels_count; i++) {
-        const struct channel *other = disconnected->runner->channels[i];
-        other->data->has_lost_sibling |= other->data->connection != NULL && is_sibling(disconnected, other);
-    }
 }

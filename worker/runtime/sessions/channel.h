@@ -123,7 +123,6 @@ static inline bool channel_is_retired_source(const struct channel *channel)
 
 bool channel_has_session_id(const struct channel *channel, struct text id);
 struct channel *runner_find_session(const struct runner *runner, struct text id, uint32_t address); /* Or NULL. */
-void channel_mark_siblings(const struct channel *disconnected); /* Sets has_lost_sibling. */
 
 void channel_open(struct channel *channel);
 void channel_continue(struct channel *channel); /* Reports a connection that an edit has passed on. */
