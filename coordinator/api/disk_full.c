@@ -1,5 +1,4 @@
-/* Handles a nearly full disk by rejecting client writes and transferring leadership. This file is separate from api.c
- * to avoid a dependency cycle, because api.c calls the handlers and the metrics handler calls this code. */
+/* Handles a nearly full disk by rejecting client writes and transferring leadership. */
 #include <inttypes.h>
 #include <sys/statvfs.h>
 

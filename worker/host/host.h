@@ -76,7 +76,7 @@ void host_warm_up(struct host *host);
  * preserved. */
 void host_close(struct host *host, void (*done)(void *arg), void *arg);
 
-/* Starts a pipeline. A higher epoch replaces the running runner, and the same epoch acts like host_confirm. Returns
+/* Starts a pipeline. A higher epoch replaces the open runner, and the same epoch acts like host_confirm. Returns
  * ERR_STALE for a lower or stopped epoch, ERR_TOO_BIG for an oversized program and ERR_CLOSED during shutdown. Other
  * results arrive through on_state. A compile error is reported as RUN_FAILED with the first diagnostic. */
 MUST_CHECK int host_start(struct host *host, const struct run_assignment *assignment); /* Copies the assignment. */
@@ -105,7 +105,7 @@ uint64_t host_pending_state_bytes(const struct host *host);
 /* Updates the role of this worker's copy of the state. Call before host_confirm resumes a paused assignment. */
 void host_set_origin(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_origin *origin);
 void host_set_link(struct host *host, enum host_link link);
-/* Resets the epochs of stopped pipelines after the worker joins a different cluster. Running runners are
+/* Resets the epochs of stopped pipelines after the worker joins a different cluster. Open runners are
  * unaffected. */
 void host_reset_epochs(struct host *host);
 
@@ -211,7 +211,7 @@ struct host_export {
     uint64_t parts; /* 0 while the snapshot is being taken. */
     struct state_version version;
     uint64_t taken_at_ms; /* Wall-clock time. */
-    uint64_t events; /* The inputs that the running runner has processed. */
+    uint64_t events; /* The inputs that the open runner has processed. */
 };
 /* Starts an export or describes it. Repeat the call until out->parts is set. Returns ERR_NOT_FOUND if this worker has
  * no usable state, and ERR_BUSY while the pipeline is being changed. Other errors mean a lack of resources. */

@@ -35,8 +35,7 @@ bool slot_can_edit(const struct pipeline_slot *slot)
     /* A new shard has no state until it imports one. */
     if (next->is_member) return runner->reshard.phase != RUN_RESHARD_WAITING && !runner->status.is_draining;
     if (!slot_is_primary(slot)) return false;
-    return runner_is_editable(runner) && runner_is_editable(next) && feed_fits(runner->feed, next) &&
-           !runner->status.is_draining;
+    return runner->has_feed && next->has_feed && feed_fits(runner->feed, next) && !runner->status.is_draining;
 }
 
 /* After an edit, a standby must not take over with the previous program. After a restart, it must not take over at all,

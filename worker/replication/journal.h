@@ -15,7 +15,7 @@
 
 /* ---- Data thread ---- */
 /* Starts a primary's journal in a new file. A standby that has taken over continues its current journal. Does nothing
- * for a stateless pipeline or without a state directory. */
+ * for a direct pipeline or without a state directory. */
 void journal_open(struct replication *replication);
 /* Starts a standby's journal, and takes ownership of the result of journal_prepare. On failure, the standby must not
  * acknowledge the snapshot. In sync mode, it must first wait while journal_is_syncing. */

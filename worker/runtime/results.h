@@ -5,18 +5,19 @@
 
 #include "common/base/text.h"
 
-enum host_dead_letter { /* In the same order as pipeline_reject_reasons. */
-                        HOST_MALFORMED_JSON,
-                        HOST_NOT_AN_OBJECT,
-                        HOST_INVALID_UTF8,
-                        HOST_TOO_DEEP,
-                        HOST_TOO_LARGE,
-                        HOST_NO_TIME,
-                        HOST_TIME_AHEAD,
-                        HOST_MALFORMED_PAYLOAD,
-                        HOST_UNKNOWN_ALIAS,
-                        HOST_LIMIT_EXCEEDED,
-                        HOST_DEAD_LETTERS
+/* In the same order as pipeline_reject_reasons. */
+enum host_dead_letter {
+    HOST_MALFORMED_JSON,
+    HOST_NOT_AN_OBJECT,
+    HOST_INVALID_UTF8,
+    HOST_TOO_DEEP,
+    HOST_TOO_LARGE,
+    HOST_NO_TIME,
+    HOST_TIME_AHEAD,
+    HOST_MALFORMED_PAYLOAD,
+    HOST_UNKNOWN_ALIAS,
+    HOST_LIMIT_EXCEEDED,
+    HOST_DEAD_LETTERS,
 };
 
 /* Counters of one epoch. Between two inputs, this equation always holds:

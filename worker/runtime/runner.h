@@ -1,7 +1,8 @@
-/* A runner is one replica of a pipeline at one epoch. It is built on the thread pool and then runs on a data thread.
+/* A runner runs one instance, which is a replica or shard of a pipeline, at one epoch. It is built on the thread pool
+ * and then runs on a data thread.
  *
  * The direct members of struct runner and struct channel are constant while the runner is open. Mutable data is
- * split by owner: `data` belongs to the data thread and is opaque outside this folder, `status` belongs to the control
+ * split by owner: `data` belongs to the data thread and is opaque outside the runtime, `status` belongs to the control
  * loop, and `shared` consists of atomics. */
 #pragma once
 
@@ -235,8 +236,6 @@ bool runner_is_recorded(const struct runner *runner, const struct run_assignment
 void runner_require_feed(struct runner *runner);
 /* Returns a file sink of the runner if the worker has no --workdir. Otherwise returns NULL. */
 const struct channel *runner_refused_file_sink(const struct runner *runner);
-/* True if the runner has queues, so that runner_edit can replace it and keep its feed. */
-bool runner_is_editable(const struct runner *runner);
 /* Returns the id and the filters of the channel. Call it only before the runner opens. */
 const struct source_session *channel_session(const struct channel *channel);
 /* Returns the client id with which the channel connects, or NULL if it has none. It is constant. */

@@ -278,7 +278,7 @@ static void mark_sinks(struct runner *runner)
 
 /* ---- Subscriptions ---- */
 /* Appends the subscription group, if any. Replicas without a partition key use a shared subscription, whose name is
- * based on the runner name without the "#replica" suffix. */
+ * based on the instance name without the "#replica" suffix. */
 static void append_group(struct text_builder *group, bool is_one_of_many, const struct run_assignment *spec,
                          struct text share)
 {
@@ -671,10 +671,6 @@ static void make_queues(struct runner *runner, const struct run_assignment *spec
 void runner_require_feed(struct runner *runner)
 {
     runner->has_feed = runner->replication->is_enabled = true;
-}
-bool runner_is_editable(const struct runner *runner)
-{
-    return runner->has_feed;
 }
 struct runner *runner_create_empty(const struct runner_spec *spec)
 {

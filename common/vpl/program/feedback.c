@@ -329,9 +329,10 @@ static void find_receivers(struct graph *graph, uint32_t at)
     struct node *node = &graph->nodes[at];
     struct receivers all = {0};
     for (uint32_t i = 0; i < node->stream->consumers_count; i++) {
-        const struct program_consumer *feed = &node->stream->consumers[i];
-        bool brings_rows = program_is_table_input(&graph->programs[node->program]->streams[feed->stream], feed->input);
-        if (!brings_rows) add_unique_receiver(graph, graph->first[node->program] + feed->stream, at, &all);
+        const struct program_consumer *consumer = &node->stream->consumers[i];
+        bool brings_rows =
+            program_is_table_input(&graph->programs[node->program]->streams[consumer->stream], consumer->input);
+        if (!brings_rows) add_unique_receiver(graph, graph->first[node->program] + consumer->stream, at, &all);
     }
     for (uint32_t i = 0; i < node->stream->operators_count; i++) {
         if (node->stream->operators[i].kind != OPERATOR_TO) continue;

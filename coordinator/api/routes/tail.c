@@ -193,7 +193,7 @@ static void update_pollers(struct tail_stream *tail, uint64_t now_ms)
 }
 
 /* Returns false if the poller has ended. */
-static bool poll_poller(struct poller *poller, uint64_t now_ms)
+static bool poller_advance(struct poller *poller, uint64_t now_ms)
 {
     struct request *req = poller->tail->req;
     const struct worker *worker = control_worker(backend_control(req->backend), poller->worker_id);
@@ -250,7 +250,7 @@ static void on_timer(void *arg)
     } else {
         update_pollers(tail, now_ms);
         MAP_EACH (entry, &tail->pollers)
-            if (!poll_poller(entry->value, now_ms)) poller_free(map_remove_cstr(&tail->pollers, entry->key));
+            if (!poller_advance(entry->value, now_ms)) poller_free(map_remove_cstr(&tail->pollers, entry->key));
         flush(tail, now_ms);
     }
 }

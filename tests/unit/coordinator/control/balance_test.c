@@ -53,11 +53,11 @@ static void complete_move(struct world *w, const struct instance *instance)
     CHECK_INT(world_report(w, target, "g", instance->name, epoch, RUN_PREPARED), 0);
     CHECK_INT(world_report_primary(w, instance->name, epoch, 0), 0);
     CHECK_INT(world_report(w, source, "g", instance->name, instance->current.epoch, RUN_STOPPED), 0);
-    CHECK_INT(world_report_stateful(w, target, instance, epoch, 0, 0), 0);
+    CHECK_INT(world_report_feed(w, target, instance, epoch, 0, 0), 0);
 }
 
 /* Completes moves and standby syncs, as the workers of stateful pipelines do. */
-static void settle_stateful(struct world *w)
+static void settle_feeds(struct world *w)
 {
     for (int round = 0; round < 4; round++) {
         world_run(w);
@@ -77,16 +77,16 @@ TEST(rolling_restart_and_rebalance_keep_the_primaries_even)
     world_init(&w);
     for (size_t i = 0; i < ARRAY_COUNT(ids); i++) CHECK_INT(world_join(&w, ids[i], 1), 0);
     CHECK_INT(world_deploy(&w, 24), 0);
-    settle_stateful(&w);
+    settle_feeds(&w);
     for (size_t i = 0; i < ARRAY_COUNT(ids); i++) {
         CHECK_INT(world_drain(&w, ids[i], WORKER_REASON_DRAIN, 0), 0);
-        settle_stateful(&w);
+        settle_feeds(&w);
         CHECK(load(&w, ids[i]) == 0 && world_lose(&w, ids[i]) == 0 && world_join(&w, ids[i], 2) == 0);
         for (size_t k = 0; k < ARRAY_COUNT(ids); k++) CHECK(load(&w, ids[k]) <= 6);
     }
     for (uint32_t seconds = 0; seconds < AFTER_MS / 1000 + 20; seconds++) {
         world_advance(&w, 1000);
-        settle_stateful(&w);
+        settle_feeds(&w);
     }
     for (size_t i = 0; i < ARRAY_COUNT(ids); i++) CHECK(load(&w, ids[i]) >= 3 && load(&w, ids[i]) <= 5);
     world_free(&w);
@@ -100,9 +100,9 @@ TEST(loss_of_a_worker_spreads_its_stateful_pipelines)
         world_init(&w);
         for (size_t i = 0; i < ARRAY_COUNT(ids); i++) CHECK_INT(world_join(&w, ids[i], 1), 0);
         CHECK_INT(world_deploy(&w, 12), 0);
-        settle_stateful(&w);
+        settle_feeds(&w);
         world_close(&w, ids[lost]);
-        settle_stateful(&w);
+        settle_feeds(&w);
         for (size_t i = 0; i < ARRAY_COUNT(ids); i++) CHECK_INT(load(&w, ids[i]), i == lost ? 0 : 4);
         world_free(&w);
     }

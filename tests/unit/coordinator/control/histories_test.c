@@ -179,8 +179,8 @@ static void report_target_status(struct history *h, const struct instance *insta
     if (is_served)
         (void)!world_report_server(&h->world, instance, RUN_PREPARED, is_lost ? 0 : epoch, is_lost ? epoch : 0);
     else
-        (void)!world_report_stateful(&h->world, source->id, instance, instance->current.epoch, is_lost ? 0 : epoch,
-                                     is_lost ? epoch : 0);
+        (void)!world_report_feed(&h->world, source->id, instance, instance->current.epoch, is_lost ? 0 : epoch,
+                                 is_lost ? epoch : 0);
 }
 
 struct desired_hash {
@@ -281,8 +281,8 @@ static void report_standby_status(struct history *h, const struct instance *inst
                        is_lost ? "is lost" : "is in sync");
     standby_model->is_in_sync = !is_lost;
     if (!is_lost) note_complete(h, instance, standby_model->link);
-    (void)!world_report_stateful(&h->world, standby_model->source, instance, instance->current.epoch,
-                                 is_lost ? 0 : standby_model->link, is_lost ? standby_model->link : 0);
+    (void)!world_report_feed(&h->world, standby_model->source, instance, instance->current.epoch,
+                             is_lost ? 0 : standby_model->link, is_lost ? standby_model->link : 0);
 }
 
 static void check(struct history *h)
@@ -334,8 +334,8 @@ static void report_running(struct history *h, const struct instance *instance, c
     if (!has_state)
         (void)!world_report(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch, RUN_RUNNING);
     else
-        (void)!world_report_stateful(&h->world, worker->id, instance, epoch, 0,
-                                     instance->standby.worker == NULL ? instance->copies.standby.epoch : 0);
+        (void)!world_report_feed(&h->world, worker->id, instance, epoch, 0,
+                                 instance->standby.worker == NULL ? instance->copies.standby.epoch : 0);
     MAP_EACH (entry, &h->world.control->instances)
         check_primary(h, entry->value); /* The state may have been released. */
 }

@@ -109,8 +109,7 @@ static void respond(struct world *w, const struct instance *instance)
     } else if (instance->handover == HANDOVER_STOPPING) {
         report(w, instance, &instance->current, RUN_STOPPED);
     } else if (instance_is_target_copying(instance)) {
-        (void)!world_report_stateful(w, instance->current.worker->id, instance, instance->current.epoch, next->epoch,
-                                     0);
+        (void)!world_report_feed(w, instance->current.worker->id, instance, instance->current.epoch, next->epoch, 0);
     } else if (instance->handover == HANDOVER_PREPARING) {
         report(w, instance, next, RUN_PREPARED);
     } else if (instance->target.worker == NULL && instance_standby_is_outdated(instance)) {
@@ -120,8 +119,8 @@ static void respond(struct world *w, const struct instance *instance)
     } else {
         uint64_t link = instance_standby_link(instance);
         bool has_standby = instance->standby.worker != NULL;
-        (void)!world_report_stateful(w, next->worker->id, instance, next->epoch, has_standby ? link : 0,
-                                     has_standby ? 0 : link);
+        (void)!world_report_feed(w, next->worker->id, instance, next->epoch, has_standby ? link : 0,
+                                 has_standby ? 0 : link);
     }
 }
 

@@ -45,7 +45,7 @@ static void random_report(struct world *w, struct rng *rng)
     uint64_t epoch = instance->last_epoch - (rng_below(rng, 4) == 0 ? 1 : 0);
     if (worker == NULL) return;
     if (rng_below(rng, 3) == 0)
-        (void)!world_report_stateful(w, worker->id, instance, epoch, rng_below(rng, 2) * instance->standby.epoch, 0);
+        (void)!world_report_feed(w, worker->id, instance, epoch, rng_below(rng, 2) * instance->standby.epoch, 0);
     else
         (void)!world_report(w, worker->id, instance->group->name, instance->name, epoch,
                             (enum run_state)rng_below(rng, 5));

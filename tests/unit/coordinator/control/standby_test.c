@@ -326,7 +326,7 @@ TEST(standby_takes_over_with_the_stored_program_before_it_is_renewed)
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@3>w2@4");
     CHECK_STR(instance_program_at(world_instance(&w, "p0"), 4).pipeline->source, "t");
     CHECK_INT(world_instance(&w, "p0")->copies.primary.epoch, 2);
-    CHECK_INT(world_report_stateful(&w, "w2", world_instance(&w, "p0"), 4, 0, 0), 0);
+    CHECK_INT(world_report_feed(&w, "w2", world_instance(&w, "p0"), 4, 0, 0), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w2@4");
     teardown(&w);
 }
@@ -461,7 +461,7 @@ TEST(update_waits_for_a_move_that_keeps_the_standby)
             CHECK_INT(world_report_primary(&w, "p0", 3, 0), 0);
             CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
         }
-        CHECK_INT(world_report_stateful(&w, instance->target.worker->id, instance, instance->target.epoch, 0, 0), 0);
+        CHECK_INT(world_report_feed(&w, instance->target.worker->id, instance, instance->target.epoch, 0, 0), 0);
         CHECK_STR(world_show(&w, "p0"), is_source_lost ? "p0 Deploying w2@4" : "p0 Deploying w3@4");
         CHECK_STR(instance_program_at(instance, 4).pipeline->source, "t");
         teardown(&w);
@@ -930,7 +930,7 @@ TEST(in_sync_standby_takes_over_from_a_silent_worker)
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
     CHECK(worker_is_ready(control_worker(w.control, "w1")));
     CHECK_INT(instance_desired_epoch(world_instance(&w, "p0"), control_worker(w.control, "w1")), 0);
-    CHECK_INT(world_report_stateful(&w, "w2", world_instance(&w, "p0"), 2, 0, 0), 0);
+    CHECK_INT(world_report_feed(&w, "w2", world_instance(&w, "p0"), 2, 0, 0), 0);
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w2@2~w3@3");
     teardown(&w);

@@ -311,8 +311,8 @@ int world_list(struct world *w, const char *worker, struct command_listing copy)
     return world_apply(w, cmd);
 }
 
-int world_report_stateful(struct world *w, const char *worker, const struct instance *instance, uint64_t epoch,
-                          uint64_t standby, uint64_t standby_lost)
+int world_report_feed(struct world *w, const char *worker, const struct instance *instance, uint64_t epoch,
+                      uint64_t standby, uint64_t standby_lost)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
     struct command_report *report = one_report(cmd, worker, instance->pipeline_id, epoch, RUN_RUNNING);
@@ -334,8 +334,7 @@ int world_report_edit(struct world *w, const struct instance *instance)
 int world_report_primary(struct world *w, const char *name, uint64_t standby, uint64_t standby_lost)
 {
     const struct instance *instance = world_instance(w, name);
-    return world_report_stateful(w, instance->current.worker->id, instance, instance->current.epoch, standby,
-                                 standby_lost);
+    return world_report_feed(w, instance->current.worker->id, instance, instance->current.epoch, standby, standby_lost);
 }
 
 struct collector {

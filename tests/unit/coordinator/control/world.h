@@ -66,11 +66,11 @@ int world_report_server(struct world *w, const struct instance *instance, enum r
 int world_claim(struct world *w, enum run_claim claim);
 /* Lists a worker's copy of p0. A zeroed copy means that it has none. */
 int world_list(struct world *w, const char *worker, struct command_listing copy);
-/* Reports that `worker` is running the instance with state. `standby` is the epoch of an in-sync standby and
+/* Reports that `worker` is running the instance with a feed. `standby` is the epoch of an in-sync standby and
  * `standby_lost` is the epoch of a lost standby. Use 0 for none. */
-int world_report_stateful(struct world *w, const char *worker, const struct instance *instance, uint64_t epoch,
-                          uint64_t standby, uint64_t standby_lost);
-/* Calls world_report_stateful() for the instance `name` of group "g", using its current worker and epoch. */
+int world_report_feed(struct world *w, const char *worker, const struct instance *instance, uint64_t epoch,
+                      uint64_t standby, uint64_t standby_lost);
+/* Calls world_report_feed() for the instance `name` of group "g", using its current worker and epoch. */
 int world_report_primary(struct world *w, const char *name, uint64_t standby, uint64_t standby_lost);
 /* Makes every connected worker report all of its assignments as running. */
 void world_settle(struct world *w);

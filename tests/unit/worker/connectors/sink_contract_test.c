@@ -20,7 +20,7 @@
 #define HTTP_RESPONSE "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
 #define PUBACK_BYTES 4u
 #define SERIES 0xabcu
-#define BACKLOG_MAX 10000u /* Every sink must apply backpressure before it has queued this many outputs. */
+#define QUEUED_MAX 10000u /* Every sink must apply backpressure before it has queued this many outputs. */
 
 struct scene;
 
@@ -362,8 +362,8 @@ CONTRACT(applies_backpressure_during_an_outage_and_loses_nothing)
     fail_after(s, 0);
     publish(s, 1);
     CHECK(wait_for(s, &s->ends, 1));
-    while (!s->connection->class->sink->is_full(s->connection) && s->published < BACKLOG_MAX) publish(s, 1);
-    CHECK(s->published < BACKLOG_MAX && s->settled == 0);
+    while (!s->connection->class->sink->is_full(s->connection) && s->published < QUEUED_MAX) publish(s, 1);
+    CHECK(s->published < QUEUED_MAX && s->settled == 0);
     fail_after(s, UNLIMITED);
     s->capacities = 0;
     CHECK(connect_sink(s) && wait_delivered(s) && wait_for(s, &s->capacities, 1));

@@ -237,7 +237,7 @@ TEST_EACH_CLIENT(session_is_not_reclaimed_if_the_coordinator_fails_before_confir
 }
 
 /* ---- Broker sessions ---- */
-static unsigned count_backlog_outputs(bool delete_session, const char *version)
+static unsigned count_queued_outputs(bool delete_session, const char *version)
 {
     struct broker broker;
     struct rig rig;
@@ -263,10 +263,10 @@ static unsigned count_backlog_outputs(bool delete_session, const char *version)
 }
 TEST_EACH_CLIENT(migration_keeps_the_session_and_undeploy_deletes_it)
 {
-    CHECK_INT(count_backlog_outputs(false, "5"), 5);
-    CHECK_INT(count_backlog_outputs(false, "3.1.1"), 5);
-    CHECK_INT(count_backlog_outputs(true, "5"), 0);
-    CHECK_INT(count_backlog_outputs(true, "3.1.1"), 0);
+    CHECK_INT(count_queued_outputs(false, "5"), 5);
+    CHECK_INT(count_queued_outputs(false, "3.1.1"), 5);
+    CHECK_INT(count_queued_outputs(true, "5"), 0);
+    CHECK_INT(count_queued_outputs(true, "3.1.1"), 0);
 }
 static bool start_next_epoch(struct rig *rig, struct rig_start *start)
 {

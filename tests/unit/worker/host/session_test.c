@@ -101,7 +101,7 @@ TEST_EACH_CLIENT(overlapping_filters_deliver_once_to_each_stream)
 }
 /* Queues five events in two sessions with overlapping filters, then updates the program to `next`. Each stream must
  * receive each event once, including streams that read by event type. */
-static void check_backlog(const char *next, unsigned expected)
+static void check_queued(const char *next, unsigned expected)
 {
     struct scene scene;
     scene_open(&scene, NULL, "x");
@@ -115,11 +115,11 @@ static void check_backlog(const char *next, unsigned expected)
 }
 TEST_EACH_CLIENT(backlog_is_delivered_once_after_an_overlapping_filter_is_removed)
 {
-    check_backlog(OF_MQ, 5);
-    check_backlog(OF_MQ "stream Y = Ev.from(mq, topic: \"in/+/2\").to(mq, topic: \"y\")\n", 5);
-    check_backlog(OF_MQ "stream Y = Ev.from(mq, topic: \"in/+/2\").to(mq, topic: \"y\")\n"
-                        "stream E = Ev.where(true).to(mq, topic: \"x\")\n",
-                  10);
+    check_queued(OF_MQ, 5);
+    check_queued(OF_MQ "stream Y = Ev.from(mq, topic: \"in/+/2\").to(mq, topic: \"y\")\n", 5);
+    check_queued(OF_MQ "stream Y = Ev.from(mq, topic: \"in/+/2\").to(mq, topic: \"y\")\n"
+                       "stream E = Ev.where(true).to(mq, topic: \"x\")\n",
+                 10);
 }
 /* Queues five events and a sixth with a later timestamp at the broker of mq, then updates the program from `before` to
  * `next`. The connector `sink` uses a different broker. */

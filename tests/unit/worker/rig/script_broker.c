@@ -12,7 +12,7 @@
 #include "tests/unit/dead_host.h"
 
 #define POLL_MS 20
-#define BACKLOG_PAUSE_MS 2500
+#define QUEUED_PAUSE_MS 2500
 
 static const uint8_t connack_5[] = {0x20, 3, 0, 0, 0}, connack_311[] = {0x20, 2, 0, 0},
                      connack_resumed[] = {0x20, 2, 1, 0};
@@ -120,10 +120,10 @@ static bool handle_connect(struct conn *c, const uint8_t *body)
     c->broker->has_session = true;
     return send_script(c, SCRIPT_BYTES_AFTER_CONNACK);
 }
-static void send_backlog(struct conn *c)
+static void send_queued(struct conn *c)
 {
-    (void)send_script(c, SCRIPT_BACKLOG);
-    (void)poll(NULL, 0, BACKLOG_PAUSE_MS);
+    (void)send_script(c, SCRIPT_QUEUED);
+    (void)poll(NULL, 0, QUEUED_PAUSE_MS);
 }
 static void serve(struct conn *c)
 {
@@ -133,7 +133,7 @@ static void serve(struct conn *c)
     for (int first; !should_close && (first = conn_read_packet(c, body)) >= 0;) {
         if (first == 0x10) should_close = handle_connect(c, body);
         if (first == 0x82) {
-            if (script_is(c, SCRIPT_BACKLOG)) send_backlog(c);
+            if (script_is(c, SCRIPT_QUEUED)) send_queued(c);
             if (script_is_qos_1(c))
                 handle_subscribe_qos_1(c, body);
             else

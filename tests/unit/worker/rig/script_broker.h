@@ -15,7 +15,7 @@ enum script_kind {
     SCRIPT_BYTES_AFTER_SUBACK,
     SCRIPT_ONLY_311, /* Refuses MQTT 5 with a CONNACK error and accepts MQTT 3.1.1. */
     SCRIPT_ONLY_311_DISCONNECTS, /* Refuses MQTT 5 by closing the connection and accepts MQTT 3.1.1. */
-    SCRIPT_BACKLOG, /* Sends `bytes`, pauses for over two seconds, then sends SUBACK. */
+    SCRIPT_QUEUED, /* Sends `bytes`, pauses for over two seconds, then sends SUBACK. */
     SCRIPT_MUTE, /* Responds only to CONNECT and SUBSCRIBE. */
     /* Imitates RabbitMQ. Supports MQTT 3.1.1 with persistent sessions, grants QoS 1 and treats every publication as QoS
      * 1. */

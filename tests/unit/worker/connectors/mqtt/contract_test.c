@@ -358,9 +358,9 @@ TEST_EACH_CLIENT_ALWAYS(session_loss_is_counted_only_if_the_broker_lost_the_sess
 }
 
 /* ---- Sequence numbers ---- */
-/* Gap detection restarts with each instance. A full broker queue drops the newest messages, so the new instance first
+/* Gap detection restarts with each runner. A full broker queue drops the newest messages, so the new runner first
  * receives the queued messages and then sees the gap. */
-TEST_EACH_CLIENT(messages_dropped_between_instances_are_counted_as_gaps)
+TEST_EACH_CLIENT(messages_dropped_between_runners_are_counted_as_gaps)
 {
     struct scene scene = {0};
     struct peer_message message = {0};
@@ -375,7 +375,7 @@ TEST_EACH_CLIENT(messages_dropped_between_instances_are_counted_as_gaps)
         .source =
             "stream Out = Reading.from(mq, topic: \"in\", sequence: \"n\").where(n >= 200).to(mq, topic: \"out\")\n"};
     CHECK(scene_start(&scene, start));
-    CHECK(scene_stop(&scene, 1)); /* The first instance received no input, so nothing is redelivered. */
+    CHECK(scene_stop(&scene, 1)); /* The first runner received no input, so nothing is redelivered. */
     /* The acknowledged publish confirms that the broker has received all 200 messages. */
     CHECK(send_numbers(&scene, 0, 200) && peer_publish(&scene.in, "elsewhere", ""));
     start.epoch = 2;

@@ -443,7 +443,7 @@ TEST(backlog_before_suback_is_not_reported_as_slow)
     struct rig rig;
     rig_client = "native";
     script_broker_open(&script);
-    script_broker_set(&script, SCRIPT_BACKLOG, (struct bytes)BYTES(0x30, 5, 0, 1, 'a', 0, 'x'), false);
+    script_broker_set(&script, SCRIPT_QUEUED, (struct bytes)BYTES(0x30, 5, 0, 1, 'a', 0, 'x'), false);
     rig_open_owner(&rig);
     CHECK_INT(start(&rig, &script, 1), 0);
     CHECK(rig_until(&rig, is_running_or_has_error, NULL));
