@@ -1,4 +1,4 @@
-/* Models a stateful pipeline's primary and standby, the broker and the coordinators (ADR 13).
+/* Models the primary and the standby of a feed, the broker and the coordinators (ADR 13).
  *
  * Input n produces output n at QoS 2. The output's content depends on the input's arrival time, which is modeled as a
  * random bit. An input that is processed twice can therefore produce two different outputs.
