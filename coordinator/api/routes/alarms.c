@@ -278,7 +278,10 @@ static void find_alarm(struct request *req, void (*done)(struct request *req, st
 static struct json *parse_found(struct request *req, struct text json)
 {
     struct json *page = NULL;
-    if (json_parse_trusted(&page, json) == 0 && json_count(json_get(page, "alarms")) > 0) return page;
+    /* json_parse_trusted would round a 64-bit key. */
+    if (json_parse_bounded(&page, json, LIMIT_JSON_NODES_BATCH_MAX, NULL) == 0 &&
+        json_count(json_get(page, "alarms")) > 0)
+        return page;
     const struct json *missing = json_first(json_get(page, "unavailable"));
     if (missing == NULL)
         fail_not_found(req);

@@ -127,6 +127,7 @@ def test_removal_of_any_key_survives_a_takeover_and_a_journal_replay(tmp_path):
         set_levels(cluster, keys, 5, zone="nul\0")
         ids = {json.dumps(a["key"]): a["id"] for a in wait_total(cluster, len(keys))["alarms"]}
         assert ids.keys() == set(map(json.dumps, keys))
+        assert [cluster.api().get(f"alarms/{ids[json.dumps(key)]}").json["key"] for key in keys] == keys
 
         def remove(some):
             for key in some:
