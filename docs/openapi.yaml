@@ -224,7 +224,10 @@ parameters:
     description: Token issued by a coordinator to authorize this request.
   topic:
     schema: string
-    description: The MQTT topic for test messages. The default is the topic of the last probe, or `perun/probe`.
+    description: >-
+      For a trace, the MQTT topic filter of the inputs to sample and count, which also matches NATS subjects. Encode `+`
+      as `%2B` and `#` as `%23`. A filtered trace has no deliveries. For a probe, the topic of the test messages, by
+      default that of the last probe or `perun/probe`.
   type:
     schema: {enum: condition_type}
     description: Acknowledge only this condition.
@@ -633,17 +636,18 @@ coordinator:
     tag: inspection
     description: |-
       Streams a sample of the inputs and explains their outcomes. The trace follows the pipeline to other workers.
-      Payloads and field values require the operator role.
+      Payloads and field values require the operator role. A name without a replica number traces all replicas or
+      shards, and their events then have the field `replica`.
 
       | Event | Data |
       |---|---|
       | `running` | The traced `worker_id`, `epoch` and `version`. |
       | `input` | A [traced input](worker-api.md#tracedinput). |
       | `delivery` | The `status` of a sampled output, `after_ms` after it was computed: `delivered` (for QoS 0, sent), `refused`, `no_sink`, or `pending` after 2 s. `response` has the sink's error, and `cause` is `input` or `timer`. For the refusal of an unsampled output, `stream`, `key`, `cause` and `after_ms` are null. |
-      | `reasons` | A summary of the last `seconds`. `outcomes` counts all `inputs`. `reasons` groups the sampled ones, each with a `count` and the `low` and `high` value of a numeric `field`. |
+      | `reasons` | A summary of the last `seconds`. `outcomes` counts all `inputs` that match `topic`. `reasons` groups the sampled ones, each with a `count` and the `low` and `high` value of a numeric `field`. |
       | `moved` | The instance left the worker `from`. `why` is `lost`, `moved` or `restarted`. With `has_gap`, its last inputs there are missing. |
-      | `waiting` | The pipeline is not running, for the reason in `text`. |
-      | `end` | `why` is `time`, or `gone` if the pipeline was deleted. |
+      | `waiting` | The pipeline is not running or has too many topic filters, as stated in `text`. |
+      | `end` | `why` is `time`, or `gone` if the pipeline was deleted or its replicas changed. |
     responses: {200: text/event-stream}
     errors: [group_not_found, pipeline_not_found]
   pipeline_tail:
@@ -1157,7 +1161,8 @@ worker:
     tag: worker-api
     description: >-
       Tracing is active until 5 s after the last request, and uses at most 2% of a data thread's time. The worker
-      retains the last 512 `inputs` and `deliveries`.
+      retains the last 512 `inputs` and `deliveries` for each of up to 16 topic filters. A further filter gets
+      503 `overloaded`. With `topic`, `outcomes` counts only the matching inputs.
     responses: {200: Trace}
     errors: [pipeline_not_found, not_ready]
   worker_api_pipeline_tail:

@@ -514,14 +514,7 @@ void client_pause(struct client *client, uint64_t ms)
 
 void client_append_segment(struct text_builder *path, const char *segment)
 {
-    for (const unsigned char *c = (const unsigned char *)segment; *c != '\0'; c++) {
-        bool is_plain = (*c >= 'a' && *c <= 'z') || (*c >= 'A' && *c <= 'Z') || (*c >= '0' && *c <= '9') ||
-                        strchr("-._~", *c) != NULL;
-        if (is_plain)
-            text_append_char(path, (char)*c);
-        else
-            text_append_format(path, "%%%02X", *c);
-    }
+    url_append_encoded(path, text_of(segment));
 }
 
 void client_append_pipeline(struct text_builder *path, const char *group, const char *pipeline)

@@ -14,6 +14,7 @@
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/base/topic.h"
 #include "common/net/loop.h"
 #include "cli/monitor/inspect_view.h"
 
@@ -29,21 +30,23 @@
 
 struct trace_options {
     struct client_options client;
-    char *outcome;
+    char *topic, *outcome;
     double seconds;
     uint64_t once, line, offset;
 };
 static const struct option option_rows[] = {
-    OPTION_ROW(
-        struct trace_options, outcome, "outcome", TEXT, NULL,
-        "show only these outcomes (comma-separated): out, filtered, skip (unmatched), buffered, rejected, failed")
-        OPTION_ROW(struct trace_options, line, "operator", U64, "0",
-                   "show only inputs that stop or are buffered at the operator on this line of the program")
-            OPTION_ROW(struct trace_options, seconds, "for", SECONDS, "0",
-                       "exit after this time; 0 runs until interrupted")
-                OPTION_ROW(struct trace_options, once, "once", U64, "0", "exit after showing this many inputs")
-                    OPTION_ROW(struct trace_options, offset, "offset", U64, "0",
-                               "skip the first N pipelines of the group (at most 48 are traced at once)")};
+    OPTION_ROW(struct trace_options, topic, "topic", TEXT, NULL,
+               "trace only the inputs that match this topic filter, such as 'ovens/7/#'")
+        OPTION_ROW(
+            struct trace_options, outcome, "outcome", TEXT, NULL,
+            "show only these outcomes (comma-separated): out, filtered, skip (unmatched), buffered, rejected, failed")
+            OPTION_ROW(struct trace_options, line, "operator", U64, "0",
+                       "show only inputs that stop or are buffered at the operator on this line of the program")
+                OPTION_ROW(struct trace_options, seconds, "for", SECONDS, "0",
+                           "exit after this time; 0 runs until interrupted")
+                    OPTION_ROW(struct trace_options, once, "once", U64, "0", "exit after showing this many inputs")
+                        OPTION_ROW(struct trace_options, offset, "offset", U64, "0",
+                                   "skip the first N pipelines of the group (at most 48 are traced at once)")};
 
 struct traced {
     struct trace *trace;
@@ -310,7 +313,9 @@ static void print_summary(const struct trace *trace, bool is_running)
     trace_summary_append_outcomes(summary, &outcomes);
     printf("%" PRIu64 " inputs in %" PRIu64 " s, %" PRIu64 " shown%s\n", summary->inputs,
            (clock_monotonic_ms() - trace->start_ms + 500) / 1000, trace->shown, text_builder_cstr(&outcomes));
-    if (summary->inputs == 0 && is_running)
+    if (summary->inputs == 0 && is_running && trace->options->topic != NULL)
+        puts("no input matched --topic; it must match the whole topic, so end it with /# to include lower levels");
+    else if (summary->inputs == 0 && is_running)
         puts("no inputs were received; check that messages are published to the topics in `.from`");
     if (trace->shown == 0 && trace->options->line > 0)
         printf("no sampled input stopped or was buffered at line %" PRIu64
@@ -415,6 +420,10 @@ static void open_stream(struct traced *traced)
     text_append_format(&path, "/trace?operator=%" PRIu64 "%s", trace->options->line,
                        trace->options->outcome == NULL ? "" : "&outcome=");
     if (trace->options->outcome != NULL) client_append_segment(&path, trace->options->outcome);
+    if (trace->options->topic != NULL) {
+        text_append_cstr(&path, "&topic=");
+        client_append_segment(&path, trace->options->topic);
+    }
     traced->failures++; /* Reset when the first event arrives. */
     traced->stream = (struct event_stream){
         .on_event = on_event, .on_end = on_end, .arg = traced, .received = traced->stream.received};
@@ -464,6 +473,8 @@ static int execute(struct client *client, char *const *arguments)
     bool is_running = false;
     if (options->outcome != NULL && !outcome_parse_list(text_of(options->outcome), &outcomes))
         return command_usage("trace", "invalid --outcome; valid values are " OUTCOME_LIST);
+    if (options->topic != NULL && !topic_is_trace_filter(text_of(options->topic)))
+        return command_usage("trace", "invalid --topic; " TOPIC_TRACE_FILTER_HINT);
     static struct trace trace; /* Static, because the signal callback can run until the event loop is closed. */
     trace =
         (struct trace){.client = client, .options = options, .group = arguments[0], .start_ms = clock_monotonic_ms()};

@@ -3,6 +3,7 @@
 
 #include "common/base/utf8.h"
 
+#define TRACE_FILTER_BYTES_MAX 512u
 #define TOPIC_BYTES_MAX 65535u
 
 static const char *level_end(const char *at, const char *end)
@@ -86,6 +87,11 @@ static inline bool is_valid_string(struct text text, bool allows_wildcards)
         if (length == 0 || (!allows_wildcards && (text.data[at] == '+' || text.data[at] == '#'))) return false;
     }
     return text.length > 0 && text.length <= TOPIC_BYTES_MAX;
+}
+
+bool topic_is_trace_filter(struct text filter)
+{
+    return filter.length <= TRACE_FILTER_BYTES_MAX && topic_is_filter(filter);
 }
 
 void topic_append_level(struct text_builder *out, struct text value)

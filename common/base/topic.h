@@ -18,5 +18,10 @@ bool topic_is_valid(struct text topic);
 /* True if `filter` is valid for subscribing. Unlike a topic, it may contain wildcards. They must fill a whole
  * level, and `#` must be last. */
 bool topic_is_filter(struct text filter);
+/* Like topic_is_filter, for a filter that selects the inputs of a trace. It is sent in a URL, so it must be short. */
+bool topic_is_trace_filter(struct text filter);
+#define TOPIC_TRACE_FILTER_HINT \
+    "use a topic filter of at most 512 bytes, such as plant/+/temperature or plant/#; each wildcard must be a whole " \
+    "level between slashes, and # must come last"
 /* Appends `value` as part of one topic level. An empty value and each character that is invalid there become `_`. */
 void topic_append_level(struct text_builder *out, struct text value);

@@ -206,6 +206,18 @@ bool url_host_is_loopback(const char *host)
     if (text_starts_with(name, "127.")) return strspn(host, "0123456789.") == name.length;
     return text_is(name, "::1") || text_is(name, "localhost");
 }
+void url_append_encoded(struct text_builder *out, struct text value)
+{
+    for (size_t i = 0; i < value.length; i++) {
+        char c = value.data[i];
+        bool is_alphanumeric = (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9');
+        if (is_alphanumeric || (c != '\0' && strchr("-._~", c) != NULL))
+            text_append_char(out, c);
+        else
+            text_append_format(out, "%%%02X", (uint8_t)c);
+    }
+}
+
 void url_append_address(struct text_builder *out, const char *host, unsigned port)
 {
     text_append_format(out, strchr(host, ':') != NULL ? "[%s]:%u" : "%s:%u", host, port);

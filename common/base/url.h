@@ -48,6 +48,8 @@ bool url_host_is_loopback(const char *host);
 struct text url_secret(struct text source, size_t from);
 /* Appends the URL with each secret (see url_secret) replaced by "***". Other strings are appended unchanged. */
 void url_append_masked(struct text_builder *out, struct text source);
+/* Appends a path segment or a query value, and percent-encodes every byte except letters, digits and -._~ */
+void url_append_encoded(struct text_builder *out, struct text value);
 /* Appends "host:port", with brackets around an IPv6 address. */
 void url_append_address(struct text_builder *out, const char *host, unsigned port);
 /* Splits "host:port" or "[::1]:port". Returns ERR_INVALID if the address is malformed or has no port. */

@@ -1,6 +1,8 @@
 /* Validates and builds the configurable parts of an HTTP request (RFC 3986 and RFC 9110). */
 #include "common/catalog/http_syntax.h"
 
+#include "common/base/url.h"
+
 #define PATH_BYTES_MAX 8000u /* The URL length that RFC 9110 recommends servers to support. */
 #define UNRESERVED "-._~"
 
@@ -18,16 +20,6 @@ static bool consists_of(struct text text, const char *punctuation)
 }
 
 /* ---- Paths ---- */
-
-static void append_percent_encoded(struct text_builder *out, struct text value)
-{
-    for (size_t i = 0; i < value.length; i++) {
-        if (is_alphanumeric_or(value.data[i], UNRESERVED))
-            text_append_char(out, value.data[i]);
-        else
-            text_append_format(out, "%%%02X", (uint8_t)value.data[i]);
-    }
-}
 
 /* Consumes `plain` or its percent-encoded form. */
 static bool consume_either(struct text *rest, char plain, struct text encoded)
@@ -71,7 +63,7 @@ const struct topic_syntax http_paths = {
     .any_level = '+',
     .is_valid = is_valid_path,
     .invalid_hint = "a path must begin with `/` or `?`, be percent-encoded, and have no empty, `.` or `..` segment",
-    .append_level = append_percent_encoded,
+    .append_level = url_append_encoded,
 };
 
 void http_append_url(struct text_builder *out, struct text base, struct text path)

@@ -2,7 +2,9 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/base/topic.h"
 #include "common/json/known_fields.h"
 #include "worker/api/call.h"
 
@@ -187,6 +189,10 @@ void worker_api_pipeline_trace(struct call *call)
         call_fail(call, 400, "invalid_parameter", "ended must be true or false");
         return;
     }
+    if (http_request_query(call->http, "topic", &after.filter) && !topic_is_trace_filter(after.filter)) {
+        call_fail(call, 400, "invalid_parameter", "invalid topic; " TOPIC_TRACE_FILTER_HINT);
+        return;
+    }
     if (!is_ended && !call_pipeline(call, &pipeline)) return;
     struct json_writer *w = call_json(call);
     json_begin_object(w);
@@ -198,6 +204,9 @@ void worker_api_pipeline_trace(struct call *call)
         call_respond_json(call, 200);
     else if (is_ended)
         call_fail(call, 404, "pipeline_not_found", "this worker has no finished trace for this epoch");
+    else if (rc == ERR_FULL)
+        call_fail(call, 503, "overloaded", "%u other topic filters are tracing this pipeline; end one of those traces",
+                  LIMIT_TRACE_FILTERS_MAX);
     else
         call_fail(call, 503, "not_ready", "the pipeline is not running");
 }

@@ -245,10 +245,12 @@ MUST_CHECK int host_discard_queue(struct host *host, const char *pipeline_id, co
 
 struct host_trace_cursor { /* The position from the previous trace response. Zeroed for the first request. */
     uint64_t epoch, count;
+    struct text filter; /* Selects the trace. A topic filter, or empty for all inputs. Borrowed. */
 };
 /* Writes the outcomes of the inputs sampled since `after` as fields of the JSON object that is open in `w`. The first
  * call only starts tracing, which continues as long as calls arrive every few seconds. Returns the errors of
- * host_inject, or ERR_INVALID if the tracer cannot be created. */
+ * host_inject, ERR_INVALID if the tracer cannot be created, or ERR_FULL if LIMIT_TRACE_FILTERS_MAX other filters are
+ * in use. */
 MUST_CHECK int host_trace(struct host *host, const char *pipeline_id, struct host_trace_cursor after,
                           struct json_writer *w);
 /* Writes the rest of the trace of an epoch that ended on this worker. Only the most recent such trace is available.

@@ -185,8 +185,9 @@ struct pipeline_slot {
     struct runner *previous; /* The closed runner, retained until its successor inherits its broker sessions. */
     uint64_t sessions_reported; /* Lost sessions that were already reported under the previous epoch. */
     struct tail *tail;
-    struct trace *trace; /* NULL if no trace was requested. See host_trace.c. */
-    struct trace *ended_trace; /* The trace of the last runner that closed while being traced. */
+    struct trace *traces; /* One per topic filter. See host_trace.c. */
+    struct trace *ended_traces; /* The traces of the last runner that closed while being traced. */
+    uint64_t last_selection_id;
     struct slot_metrics metrics;
 };
 
@@ -382,7 +383,7 @@ void slot_on_traced(struct pipeline_slot *slot, struct runner_report *report);
 void slot_trace_end(struct pipeline_slot *slot,
                     const struct host_counts *counts); /* Call when the runner has closed. */
 void slot_trace_resume(
-    struct pipeline_slot *slot); /* Continues an active trace from the first input of the new runner. */
+    struct pipeline_slot *slot); /* Continues the active traces from the first input of the new runner. */
 void slot_trace_free(struct pipeline_slot *slot);
 
 /* ---- host_conditions.c ---- */

@@ -62,6 +62,7 @@ struct runner_report {
      * output. */
     bool is_worker_independent;
     uint64_t number;
+    uint64_t selection_id; /* For REPORT_TRACED, the id of the tracer's selection. */
     struct text_builder text; /* Owned. */
     struct backlog_list backlogs;
 };

@@ -120,8 +120,8 @@ struct source_input { /* A `.from` that subscribes. */
 struct runner_shared { /* Any thread. */
     struct shared_counts counts;
     _Atomic uint64_t backpressure_percent, output_age_ms, lag_records; /* As of the last health check. */
-    _Atomic uint64_t traced_until_ms; /* Monotonic time at which tracing expires. See trace.h. */
-    _Atomic uint32_t traced_count; /* Number of traced pipelines on this thread, including this one. */
+    _Atomic uint64_t traced_until_ms; /* Monotonic time until which deliveries are traced. */
+    _Atomic uint32_t traced_count; /* Number of tracers on this thread, including this runner's. */
 };
 
 struct runner_status { /* Control loop only. */

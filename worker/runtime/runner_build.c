@@ -727,7 +727,7 @@ void runner_free(struct runner *runner)
     for (uint32_t i = 0; i < runner->inputs_count; i++) free(runner->inputs[i].stream);
     free(runner->inputs);
     reshard_free(&runner->reshard);
-    tracer_free(runner->data->tracer);
+    tracers_free(runner->data->tracers);
     trace_delivery_stop(runner);
     pipeline_free(runner->pipeline);
     program_free(runner->program);

@@ -76,7 +76,7 @@ struct runner_data {
     struct text_builder scratch;
     struct injection *injection; /* The injection in progress, which captures outputs. */
     struct injection_keys injection_keys; /* Empty unless the runner has a feed. */
-    struct tracer *tracer; /* NULL unless the pipeline is being traced. */
+    struct tracer *tracers; /* One per topic filter. NULL unless the pipeline is being traced. */
     struct traced_deliveries *deliveries; /* NULL unless the pipeline is being traced. */
     const struct channel *input; /* Channel of the current input. NULL for injected events and between inputs. */
     uint32_t last_source; /* Index of the channel that delivered the latest batch of inputs. */

@@ -1,10 +1,12 @@
 /* Streams the outcomes of a pipeline's inputs as server-sent events. The worker counts all inputs and explains a sample
  * of them. The coordinator polls the worker several times per second and follows the pipeline when it migrates. The
- * worker stops tracing when the polling stops. */
+ * worker stops tracing when the polling stops. A stream has one trace for each replica that its path selects. */
 #include <inttypes.h>
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "common/base/topic.h"
+#include "common/base/url.h"
 #include "coordinator/api/handler.h"
 #include "coordinator/api/routes/events.h"
 #include "coordinator/api/worker_calls/inspect.h"
@@ -21,25 +23,36 @@
 
 struct trace {
     struct request *req;
+    const char *name; /* The replica's name, such as "px#1". In the request's arena. */
     struct trace_view view;
-    struct net_timer *timer;
     struct http_client_request *call; /* The worker request in flight, or NULL. */
     char *worker; /* Id of the worker that responded last, or NULL before the first response. */
     uint64_t epoch, count; /* Trace cursor from the worker's last response. */
     uint64_t polled_epoch, polled_ms, responded_ms;
-    uint64_t until_ms; /* Monotonic end time, or 0 to run until the client disconnects. */
     bool has_polled_previous; /* The final poll of the previous worker was attempted after a migration. */
     bool has_gap; /* The final poll of the previous worker failed, so inputs may be missing from the trace. */
     bool is_waiting; /* A "waiting" event was sent, and the worker has not responded since. */
 };
 
-static void trace_free(void *state)
+struct trace_stream {
+    struct request *req;
+    struct net_timer *timer;
+    struct trace *traces; /* Ordered by replica number. */
+    uint32_t count;
+    uint32_t next_replica; /* Greater than the number of every traced replica. */
+    uint64_t until_ms; /* Monotonic end time, or 0 to run until the client disconnects. */
+};
+
+static void stream_free(void *state)
 {
-    struct trace *trace = state;
-    trace->req->api->streams_count--;
-    net_timer_stop(&trace->timer);
-    trace_view_free(&trace->view);
-    free(trace->worker);
+    struct trace_stream *stream = state;
+    stream->req->api->streams_count--;
+    net_timer_stop(&stream->timer);
+    for (uint32_t i = 0; i < stream->count; i++) {
+        trace_view_free(&stream->traces[i].view);
+        free(stream->traces[i].worker);
+    }
+    free(stream->traces);
 }
 
 static void flush(struct trace *trace)
@@ -50,20 +63,22 @@ static void flush(struct trace *trace)
 }
 
 /* Ends the stream. If `why` is NULL, no "end" event is sent, so the client reconnects to another coordinator. */
-static void end_trace(struct trace *trace, const char *why)
+static void end_stream(struct trace_stream *stream, const char *why)
 {
-    if (why != NULL) {
-        trace_view_summarize(&trace->view, clock_monotonic_ms());
-        text_append_format(&trace->view.out, "event: end\ndata: {\"why\":\"%s\"}\n\n", why);
+    for (uint32_t i = 0; i < stream->count; i++) {
+        struct trace *trace = &stream->traces[i];
+        if (why != NULL) trace_view_summarize(&trace->view, clock_monotonic_ms());
+        if (why != NULL && i == stream->count - 1)
+            text_append_format(&trace->view.out, "event: end\ndata: {\"why\":\"%s\"}\n\n", why);
+        flush(trace);
     }
-    flush(trace);
-    api_stream_end(trace->req);
+    api_stream_end(stream->req);
 }
 
 static const struct instance *instance_of(const struct trace *trace)
 {
     const struct group *group = control_group(backend_control(trace->req->backend), trace->req->args[0]);
-    return group == NULL ? NULL : group_instance(group, trace->req->args[1]);
+    return group == NULL ? NULL : group_instance(group, trace->name);
 }
 
 static void emit_waiting(struct trace *trace, const char *what, const char *why)
@@ -121,6 +136,8 @@ static void poll_worker(struct trace *trace, const struct instance *instance, co
 {
     OWNED(text_builder) verb = {0};
     text_append_format(&verb, "trace?epoch=%" PRIu64 "&after=%" PRIu64 "%s", trace->epoch, trace->count, extra_query);
+    if (trace->view.filter.topic.length > 0) text_append_cstr(&verb, "&topic=");
+    url_append_encoded(&verb, trace->view.filter.topic);
     trace->req->deadline_ms = clock_monotonic_ms() + WORKER_TIMEOUT_MS;
     trace->call =
         inject_call(trace->req, worker, instance->pipeline_id, text_builder_cstr(&verb), TEXT(""), done, trace);
@@ -178,17 +195,26 @@ static void process_response(struct trace *trace, const struct instance *instanc
     trace_view_add_response(&trace->view, body, clock_monotonic_ms());
 }
 
+/* The caller owns *body, whatever the result. */
+static bool is_overloaded(const struct http_response *response, struct json **body)
+{
+    return json_parse(body, response->body, NULL) == 0 && strcmp(json_text_or(*body, "code", ""), "overloaded") == 0;
+}
+
 static void on_response(void *arg, const struct http_response *response)
 {
     struct trace *trace = arg;
-    struct json *body = parse_response(trace, response);
+    struct json *body = parse_response(trace, response), *refusal = NULL;
     const struct instance *instance = instance_of(trace);
     if (body != NULL && instance != NULL)
         process_response(trace, instance, body);
     else if (response->error != 0)
         emit_waiting(trace, "cannot reach the pipeline's worker", inject_error(response));
+    else if (is_overloaded(response, &refusal))
+        emit_waiting(trace, "cannot trace yet", json_text_or(refusal, "error", NULL));
     else
         emit_waiting(trace, "not running", instance == NULL ? NULL : view_reason(instance));
+    json_free(refusal);
     json_free(body);
     flush(trace);
 }
@@ -210,23 +236,56 @@ static void poll_if_due(struct trace *trace, const struct instance *instance, ui
     flush(trace);
 }
 
-/* This is the only function that ends the stream. It first cancels a call in flight, whose callback still needs the
- * trace. */
+static bool have_replicas_changed(const struct trace_stream *stream)
+{
+    for (uint32_t i = 0; i < stream->count; i++)
+        if (instance_of(&stream->traces[i]) == NULL) return true;
+    return stream->traces[0].view.has_replica && inspect_replica_from(stream->req, stream->next_replica) != NULL;
+}
+
+/* This is the only function that ends the stream. It first cancels the calls in flight, whose callbacks still need
+ * their traces. */
 static void on_timer(void *arg)
 {
-    struct trace *trace = arg;
-    struct request *req = trace->req;
-    const struct instance *instance = instance_of(trace);
+    struct trace_stream *stream = arg;
+    struct request *req = stream->req;
     uint64_t now_ms = clock_monotonic_ms();
     bool is_aborted = req->http == NULL || req->api->is_stopping || req->must_end_stream ||
                       http_stream_unsent_bytes(req->http) > API_STREAM_UNSENT_BYTES_MAX;
-    bool is_late = trace->until_ms != 0 && now_ms >= trace->until_ms;
-    if (!is_aborted && !is_late && instance != NULL)
-        poll_if_due(trace, instance, now_ms);
-    else if (trace->call != NULL)
-        http_client_cancel(trace->call);
-    else
-        end_trace(trace, is_aborted ? NULL : is_late ? "time" : "gone");
+    bool is_late = stream->until_ms != 0 && now_ms >= stream->until_ms;
+    bool must_end = is_aborted || is_late || have_replicas_changed(stream), has_calls = false;
+    for (struct trace *trace = stream->traces; trace < stream->traces + stream->count; trace++) {
+        has_calls |= trace->call != NULL;
+        if (!must_end)
+            poll_if_due(trace, instance_of(trace), now_ms);
+        else if (trace->call != NULL)
+            http_client_cancel(trace->call);
+    }
+    if (must_end && !has_calls) end_stream(stream, is_aborted ? NULL : is_late ? "time" : "gone");
+}
+
+/* True if a level of the filter is a single space, to which a query decodes an unencoded `+`. */
+static bool has_space_level(struct text rest)
+{
+    for (bool has_more = true; has_more;) {
+        struct text level;
+        has_more = text_cut(rest, '/', &level, &rest);
+        if (text_is(level, " ")) return true;
+    }
+    return false;
+}
+
+static bool read_topic(struct request *req, struct text *out)
+{
+    struct text topic;
+    if (!http_request_query(req->received, "topic", &topic)) return true;
+    if (topic_is_trace_filter(topic) && !has_space_level(topic)) {
+        *out = arena_text(&req->arena, topic);
+        return true;
+    }
+    request_fail(req, 400, "invalid_parameter", "Invalid topic filter: %s",
+                 has_space_level(topic) ? "a level is a space; in a URL, write + as %2B" : TOPIC_TRACE_FILTER_HINT);
+    return false;
 }
 
 /* Parses the query parameters. On error, responds and returns false. */
@@ -237,7 +296,7 @@ static bool read_query(struct request *req, struct trace_filter *out, uint64_t *
         .outcomes = UINT32_MAX, .rate = UINT32_MAX, .has_payloads = req->role >= API_ROLE_OPERATOR};
     if (!api_query_u64(req, "operator", UINT32_MAX, &out->line) || !api_query_u64(req, "rate", UINT32_MAX, &out->rate))
         return false;
-    if (!api_query_u64(req, "for", SECONDS_MAX, seconds)) return false;
+    if (!api_query_u64(req, "for", SECONDS_MAX, seconds) || !read_topic(req, &out->topic)) return false;
     if (http_request_query(req->received, "outcome", &outcomes) && !outcome_parse_list(outcomes, &out->outcomes)) {
         request_fail(req, 400, "invalid_parameter", "outcome accepts " OUTCOME_LIST);
         return false;
@@ -254,11 +313,19 @@ void api_pipeline_trace(struct request *req)
 {
     struct trace_filter filter;
     uint64_t seconds = 0, now_ms = clock_monotonic_ms();
-    if (!read_query(req, &filter, &seconds) || api_find_instance(req) == NULL || !api_stream_begin(req)) return;
-    struct trace *trace = request_state(req, sizeof *trace);
-    *trace = (struct trace){.req = req,
-                            .view = {.filter = filter, .summarized_ms = now_ms},
-                            .until_ms = seconds == 0 ? 0 : now_ms + seconds * 1000};
-    req->free_state = trace_free;
-    trace->timer = net_timer_start(req->backend->loop, 1, CHECK_INTERVAL_MS, on_timer, trace);
+    if (!read_query(req, &filter, &seconds) || !inspect_check_pipeline(req) || !api_stream_begin(req)) return;
+    struct trace_stream *stream = request_state(req, sizeof *stream);
+    *stream = (struct trace_stream){.req = req, .until_ms = seconds == 0 ? 0 : now_ms + seconds * 1000};
+    for (const struct instance *instance; (instance = inspect_replica_from(req, stream->next_replica)) != NULL;) {
+        struct trace_view view = {.filter = filter,
+                                  .has_replica = strcmp(instance->name, req->args[1]) != 0,
+                                  .replica = instance->replica,
+                                  .summarized_ms = now_ms};
+        stream->traces = mem_realloc_array(stream->traces, stream->count + 1, sizeof *stream->traces);
+        stream->traces[stream->count++] =
+            (struct trace){.req = req, .name = request_copy(req, instance->name), .view = view};
+        stream->next_replica = instance->replica + 1;
+    }
+    req->free_state = stream_free;
+    stream->timer = net_timer_start(req->backend->loop, 1, CHECK_INTERVAL_MS, on_timer, stream);
 }

@@ -6,6 +6,7 @@ struct json_writer trace_view_begin(struct trace_view *view, const char *event)
     struct json_writer w = json_writer_of(&view->out);
     text_append_format(&view->out, "event: %s\ndata: ", event);
     json_begin_object(&w);
+    if (view->has_replica) json_field_u64(&w, "replica", view->replica);
     return w;
 }
 

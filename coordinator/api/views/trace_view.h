@@ -6,7 +6,8 @@
 #include "common/base/map.h"
 #include "common/json/value.h"
 
-struct trace_filter { /* Selects the inputs to show. The summaries count all inputs. */
+struct trace_filter { /* Selects the inputs to show. Only `topic` also applies to the summaries. */
+    struct text topic; /* A topic filter, which the worker applies, or empty. Borrowed. */
     uint32_t outcomes; /* Bit mask of the outcomes to show. */
     /* Show only inputs that the operator on this source line dropped or buffered. 0 matches any line. */
     uint64_t line;
@@ -16,6 +17,8 @@ struct trace_filter { /* Selects the inputs to show. The summaries count all inp
 
 struct trace_view {
     struct trace_filter filter;
+    bool has_replica; /* The stream combines several replicas, so each event has the field `replica`. */
+    uint32_t replica;
     struct text_builder out; /* Events that have not been sent yet. */
     uint64_t counted[OUTCOME_COUNT]; /* The worker's counters in its last response. */
     uint64_t second, shown_in_second, deliveries_in_second; /* State of the rate limit. */

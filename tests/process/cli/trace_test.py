@@ -19,7 +19,7 @@ from tests.harness.filters import deploy_filters
 from tests.harness.http import Api
 from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
-from tests.harness.stateful import deploy, placement_of
+from tests.harness.stateful import deploy, placement_field, placement_of
 from tests.process.conftest import GRACE
 
 PROGRAM = """stream Hot = Reading.from(mq, topic: "in/+")
@@ -381,6 +381,41 @@ def test_trace_samples_a_busy_pipeline_and_exits_after_the_limit():
         source.close()
 
 
+def test_topic_filters_find_rare_devices_in_a_shared_feed_and_in_shards():
+    count = 'stream S = SensorReading.from(mq, topic: "in/+").where(temperature > 0).partition_by(topic(1)).window(9)'
+    with Cluster(coordinators=1, workers=1, broker_extra="max_queued_messages 9000\n") as cluster:
+        cluster.add_mqtt_connector()
+        cluster.deploy("g", {"p": count, "q": count})
+        assert None not in placement_field(cluster, "feed_id").values()
+        sharded = 'stream S = SensorReading.from(mq, topic: "in/+").where(temperature > 0)'
+        cluster.deploy("h", {"p": {"source": sharded, "replicas": 2, "partition_key": "id"}})
+        source = Source(cluster.broker.port, [f"in/{n}" for n in range(1000)])
+        with Tracing(cluster, "g/p", "--topic", "in/rare") as rare, Tracing(
+            cluster, "g/p", "--topic", "+/other"
+        ) as other, Tracing(cluster, "g/p", "--topic", "in/#", "-o", "json") as wide, Tracing(
+            cluster, "h", "--topic", "in/rare"
+        ) as shards:
+            rare.lines(1), other.lines(1), wide.events("running", 1), shards.lines(2)
+            for n, topic in enumerate(["in/rare", "in/other", "in/rare", "in/rare"]):
+                source.publish(500).wait_acked()
+                source.client.publish(topic, json.dumps({"id": n, "temperature": -n}), qos=1).wait_for_publish(10)
+            for trace, topic, inputs in (rare, "in/rare", 3), (other, "in/other", 1), (shards, "in/rare", 3):
+                assert all(topic in trace.line_with(" in/") for _ in range(inputs))
+                summary = next(line for line in trace.end() if " inputs in " in line)
+                assert re.fullmatch(rf"{inputs} inputs in \d+ s, {inputs} shown: {inputs} filtered", summary)
+            counted = 0  # A busy filter is sampled, but its inputs are counted exactly.
+            while counted < 2004:
+                counted += wide.events("reasons", 1)[0]["inputs"]
+            assert counted == 2004
+        source.close()
+        path = f"{placement_field(cluster, 'pipeline_id')['q']}/trace?topic="
+        wait_until(
+            lambda: [cluster.workers[0].api.get(f"{path}{n}").status for n in range(17)] == [200] * 16 + [503],
+            30,
+            "the limit of topic filters",
+        )
+
+
 def test_large_state_is_not_copied_for_tracing():
     program = 'stream All = Reading.from(mq, topic: "in/+").window(100000).to(mq, topic: "out/all")\n'
     with Cluster(coordinators=1, workers=1) as cluster:
@@ -411,6 +446,7 @@ def test_trace_reports_invalid_arguments_and_idle_pipelines(single):
         (["g", "q"], 1, "pipeline 'q' not found in group 'g'; available pipelines: p"),
         ([], 2, "expected GROUP or GROUP/PIPELINE"),
         (["g", "p", "--outcome", "filtered,gone"], 2, "invalid --outcome; valid values are out, filtered, skip"),
+        (["g", "--topic", "in/a#"], 2, "invalid --topic; use a topic filter"),
         (["g", "p", "x"], 2, "expected GROUP or GROUP/PIPELINE"),
     ]:
         result = perun(single, "trace", *argv)
@@ -418,6 +454,8 @@ def test_trace_reports_invalid_arguments_and_idle_pipelines(single):
     for path, status, code in [
         ("p/trace?outcome=passed", 400, "invalid_parameter"),
         ("p/trace?for=x", 400, "invalid_parameter"),
+        ("p/trace?topic=in/%23/a", 400, "invalid_parameter"),
+        ("p/trace?topic=in/+", 400, "invalid_parameter"),  # The unencoded + is a space.
         ("q/trace", 404, "pipeline_not_found"),
     ]:
         response = single.api().get(f"pipelines/g/{path}")

@@ -250,7 +250,7 @@ static void finish_batch(struct runner *runner, bool delays_counts)
         runner_publish_counts(runner);
         runner_log_counts(runner);
     }
-    if (runner->data->tracer != NULL) trace_flush(runner);
+    if (runner->data->tracers != NULL) trace_flush(runner);
     runner_schedule_due(runner);
     if (!runner->handoff.has_reported_state && pipeline_has_state(runner->pipeline)) report_has_state(runner);
 }

@@ -70,6 +70,7 @@ static void channel_handle_result(struct channel *channel, const struct connecti
                                   const struct pipeline_result *result, uint64_t now_ms)
 {
     channel->data->redelivered += message->is_duplicate;
+    if (UNLIKELY(channel->runner->data->tracers != NULL)) trace_result(channel, message->topic, result);
     channel_check_sequence(channel, message, result, now_ms);
     if (result->outcome == PIPELINE_REJECTED || result->is_late)
         runner_dead_letter(channel->runner, channel_connector(channel, message->topic), message->topic, result, now_ms);
@@ -93,7 +94,7 @@ static inline bool evaluate(struct channel *channel, const struct connection_mes
     result.has_more =
         is_started && pipeline_seek(pipeline, channel->index, message->topic, message->payload, now_ms, *bookmark);
     if (LIKELY(is_ready && !is_started)) {
-        if (runner->data->tracer != NULL) trace_message(runner, channel, message, now_ms);
+        if (runner->data->tracers != NULL) trace_message(runner, channel, message, now_ms);
         pipeline_input(pipeline, channel->index, message->topic, message->payload, now_ms, &result);
         is_ready = !result.is_postponed;
         if (is_ready) channel_handle_result(channel, message, &result, now_ms);

@@ -25,7 +25,7 @@ static void run_event(struct runner *runner, const struct input_record *event, s
     runner->data->injection = injection;
     runner->data->logged_ms = event->number;
     activity_begin(&runner->data->owner);
-    if (runner->data->tracer != NULL) trace_event(runner, event->topic, event->payload, event->number);
+    if (runner->data->tracers != NULL) trace_event(runner, event->topic, event->payload, event->number);
     pipeline_inject(runner->pipeline, event->topic, event->payload, event->number, &result);
     activity_end();
     runner->data->injection = NULL;
