@@ -1,12 +1,13 @@
 // Confirmation dialogs, result messages, and the operations on groups and pipelines that several screens offer.
-import { html, icon, render, link, plural, segments, capitalized, $ } from './dom.js';
-import { send } from './api.js';
+import { html, icon, render, link, options, plural, segments, capitalized, $ } from './dom.js';
+import { get, send } from './api.js';
 import { baseOf, refresh, state } from './store.js';
 
 // Shows a modal dialog. Resolves to true if the user chooses `action`. Leaving the screen cancels the dialog.
 export function confirm(question, body, action) {
   const dialog = $('#confirm');
   if (dialog.open) return Promise.resolve(false);
+  dialog.replaceChildren();
   render(
     dialog,
     html`<h2 id="question">${question}</h2>${body}<p class="fields">
@@ -67,7 +68,21 @@ const nameOf = (group, pipeline) => (pipeline ? `${group}/${pipeline}` : group);
 const post = (route, group, pipeline) =>
   send('POST', `/pipeline-groups/${segments(group)}/${route}${pipeline ? `?pipeline=${segments(pipeline)}` : ''}`);
 
+const targetsOf = p => state.workers.filter(w => w.status === 'ready' && w.id !== p.worker_id).map(w => w.id);
+
 const OPERATIONS = {
+  async move(group, pipeline) {
+    const name = nameOf(group, pipeline),
+      p = state.byId.get(name),
+      { placements } = await get(`/pipeline-groups/${segments(group)}`),
+      feed = placements.find(each => each.pipeline_name === pipeline)?.feed_id,
+      others = feed ? placements.filter(each => each.feed_id === feed).length - 1 : 0;
+    const choice = html`<p class="why">${p.worker_id ? `It runs on ${p.worker_id}.` : ''}
+      ${others ? `It shares a feed with ${plural(others, 'other pipeline')}, which will move too.` : ''}</p>
+      <p class="fields"><label>Worker<select id="target" autofocus>${options(targetsOf(p))}</select></label></p>`;
+    if (!(await confirm(`Move ${name}?`, choice, 'Move'))) return;
+    await send('POST', `/pipelines/${segments(group, pipeline)}/migrate`, { target_worker_id: $('#target').value });
+  },
   async pause(group, pipeline) {
     const { status, placements, notes = [] } = await post('pause', group, pipeline),
       name = nameOf(group, pipeline),
@@ -95,6 +110,12 @@ function button(operation, group, pipeline = '') {
     data-pipeline="${pipeline}">${capitalized(operation)}${suffix}</button>`;
 }
 
+export const moveButton = p =>
+  targetsOf(p).length
+    ? html`<button type="button" class="button" data-key="move" data-operation="move" data-group="${p.group}"
+      data-pipeline="${p.name}">Move to …</button>`
+    : '';
+
 export function groupButtons(group) {
   const [first] = pipelinesOf(group);
   return first ? [button(first.isGroupPaused ? 'resume' : 'pause', group), button('delete', group)] : '';
@@ -107,7 +128,7 @@ export function pipelineButtons({ group, base, isPaused, isGroupPaused }) {
   return [toggle, button('delete', group, own)];
 }
 
-// Handles a click on a button from groupButtons() or pipelineButtons().
+// Handles a click on a button from moveButton(), groupButtons() or pipelineButtons().
 export function operate({ dataset: { operation, group, pipeline } }) {
   attempt(`${operation} ${nameOf(group, pipeline)}`, async () => {
     await OPERATIONS[operation](group, pipeline);

@@ -76,8 +76,8 @@ export async function send(method, path, body, headers) {
 
 // Reads server-sent events and yields [name, data, hasId]. It uses fetch because EventSource cannot send the x-api-key
 // header. After `idleTimeoutMs` without data, the stream is aborted and later requests go to the next coordinator.
-// `options` are passed to fetch.
-export async function* stream(path, signal, idleTimeoutMs, options) {
+// `options` are passed to fetch, and `reviver` to JSON.parse.
+export async function* stream(path, signal, idleTimeoutMs, options, reviver) {
   const controller = new AbortController(),
     end = () => controller.abort();
   let timer = 0;
@@ -104,7 +104,7 @@ export async function* stream(path, signal, idleTimeoutMs, options) {
       for (const part of parts) {
         const lines = part.split('\n'),
           field = name => lines.find(line => line.startsWith(`${name}: `))?.slice(name.length + 2);
-        if (field('data')) yield [field('event'), JSON.parse(field('data')), Boolean(field('id'))];
+        if (field('data')) yield [field('event'), JSON.parse(field('data'), reviver), Boolean(field('id'))];
       }
     }
   } finally {
@@ -117,6 +117,10 @@ export async function* stream(path, signal, idleTimeoutMs, options) {
 const FOLLOW_TIMEOUT_MS = 10000,
   FOLLOW_RETRY_MS = 1000;
 
+// Parses integers above 2^53, such as device ids, as strings. A number would lose their last digits.
+const keepDigits = (_, value, context) =>
+  typeof value === 'number' && Math.abs(value) > Number.MAX_SAFE_INTEGER && /^-?\d+$/.test(context?.source) ? context.source : value;
+
 // Follows a trace or tail while the page is visible. `on` maps event names to handlers, and `on.error` receives error
 // messages. `onChange` runs after each handler. Returns a function that stops following.
 export function follow(path, on, onChange) {
@@ -124,7 +128,7 @@ export function follow(path, on, onChange) {
   const read = async signal => {
     while (!signal.aborted) {
       try {
-        for await (const [name, data] of stream(path, signal, FOLLOW_TIMEOUT_MS)) {
+        for await (const [name, data] of stream(path, signal, FOLLOW_TIMEOUT_MS, {}, keepDigits)) {
           if (signal.aborted) return;
           on[name]?.(data);
           onChange();
@@ -133,7 +137,7 @@ export function follow(path, on, onChange) {
         if (signal.aborted) return;
         on.error?.(e.status ? e.message : 'No response from the coordinator');
         onChange();
-        if (e.status === 403) return;
+        if (e.status === 400 || e.status === 403) return;
       }
       await new Promise(done => setTimeout(done, FOLLOW_RETRY_MS));
     }

@@ -1,6 +1,6 @@
 // Compares two versions of a pipeline group and describes the differences, like `perun diff`.
 import { html, plural } from './dom.js';
-import { baseOf } from './store.js';
+import { baseOf, onWorker } from './store.js';
 
 // Returns a line diff as a list of [' ' | '-' | '+', line], based on the longest common subsequence (Hunt and McIlroy,
 // 1976). It takes O(n * m) time, which is acceptable because programs are limited to 64 KiB.
@@ -124,7 +124,7 @@ export function describeEffect(c, plan, workersOf) {
       ? 'will wait for an eligible worker'
       : c.moves
         ? `will move from ${from} to ${to}`
-        : `will restart on ${to}`;
+        : `will restart${onWorker(to)}`;
   const stateNote = !c.has_state
     ? ''
     : c.keeps_state

@@ -30,11 +30,14 @@ const stateAxis = states => ({
 });
 
 // Converts points { name, time, value } to the `series`, `rows` and `hasDots` of draw(), with one series per name.
-// `time` is in Unix milliseconds. Only the first SERIES_MAX names are plotted, so further points never change the
-// selection or the colors. `namesCount` includes the other names.
-export function toSeries(points) {
+// `time` is in Unix milliseconds. At most SERIES_MAX names are plotted, and `namesCount` counts all of them. The
+// `previous` series keep their place and color as long as they have points.
+export function toSeries(points, previous = []) {
   const byName = Map.groupBy(points, p => p.name),
-    series = [...byName.keys()].slice(0, SERIES_MAX).map((name, color) => ({ name, color }));
+    series = previous.filter(s => byName.has(s.name)),
+    others = [...byName.keys()].filter(name => !series.some(s => s.name === name)).sort(compareNames);
+  for (let color = 0; color < SERIES_MAX && others.length; color++)
+    if (!series.some(s => s.color === color)) series.push({ name: others.shift(), color });
   series.sort((a, b) => compareNames(a.name, b.name));
   const rows = series.flatMap(({ name }) =>
     byName.get(name).map(p => [new Date(p.time), ...series.map(s => (s.name === name ? p.value : null))]),

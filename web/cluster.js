@@ -1,6 +1,6 @@
 // Cluster screen. Lists the coordinators and workers, and shows how many coordinator failures the cluster can tolerate.
-import { html, icon, render, table, ago, count, plural } from './dom.js';
-import { isWorkerDown, state, watch } from './store.js';
+import { html, icon, render, table, ago, count, plural, unseen } from './dom.js';
+import { isOneMachine, isWorkerDown, state, watch } from './store.js';
 import { countUnreachable, faultTolerance, memberStatus, versions, whyStale } from './overview.js';
 
 const REJOIN_HINT = 'This node rejoins automatically when its process is running again.';
@@ -14,7 +14,7 @@ function headline(s) {
     [countUnreachable(s), 'coordinator', 'unreachable'],
     [s.workers.filter(isWorkerDown).length, 'worker', 'down'],
   ].flatMap(([n, noun, status]) => (n ? `${plural(n, noun)} ${status}` : []));
-  if (problems.length) return ['degraded', `${problems.join(', ')}. ${faultTolerance(s)}`];
+  if (problems.length) return ['degraded', problems.join(', ') + (isOneMachine() ? '' : `. ${faultTolerance(s)}`)];
   if (s.members.length === 1) return ['run', `1 coordinator and ${plural(s.workers.length, 'worker')} are up`];
   return ['run', `Coordinator ${leader.node_id} is the leader. ${faultTolerance(s)}`];
 }
@@ -24,14 +24,14 @@ function summary(s) {
     voters = s.members.filter(m => m.role === 'voter').length;
   return html`<section class="verdict ${mark === 'run' ? '' : 'warn'}"><h1>${icon(mark)}${text}</h1><p>${
     s.members.length === 1
-      ? 'Configuration changes and failovers require this coordinator.'
+      ? `Configuration changes ${isOneMachine() ? '' : 'and failovers '}require this coordinator.`
       : `Configuration changes require ${s.quorum} of ${plural(voters, 'coordinator')}. ` +
         'Running pipelines do not depend on the coordinators.'
   } ${versions(s) || `All nodes run version ${s.members[0]?.version}.`}</p></section>`;
 }
 
 function coordinator(m) {
-  const [mark, label, lag] = memberStatus(m, state.term),
+  const [mark, label, lag] = isOneMachine() && m.is_leader ? ['run', 'ready', ''] : memberStatus(m, state.term),
     isUnreachable = m.status === 'UNREACHABLE';
   const hint = html`${REJOIN_HINT} To remove it permanently, run <code>perun members remove ${m.node_id}</code>`;
   return html`<tr class="row" data-key="m${m.node_id}"><td>${icon(mark)}</td>
@@ -60,7 +60,7 @@ function worker(w) {
         ? REJOIN_HINT
         : w.flapping
           ? 'This worker keeps disconnecting and receives no new pipelines until it is stable.'
-          : w.coordinator
+          : w.coordinator && !isOneMachine()
             ? `Connected to coordinator ${w.coordinator}`
             : ''
     }</td></tr>`;
@@ -75,12 +75,16 @@ export function mount(root) {
     render(
       root,
       html`${summary(state)}
-    <h2>Coordinators</h2>${table('parts', ['ID', 'Status', 'Raft log', 'Version', ''], state.members.map(coordinator))}
+    <h2>Coordinators</h2>${table(
+      'parts',
+      ['ID', 'Status', isOneMachine() ? unseen('Lag') : 'Raft log', 'Version', 'Note'],
+      state.members.map(coordinator),
+    )}
     ${
       state.workers.length
         ? html`<h2>Workers</h2>${table(
             'parts',
-            ['Name', 'Status', 'Load', 'Version', ''],
+            ['Name', 'Status', 'Load', 'Version', 'Note'],
             state.workers.toSorted(order).slice(0, WORKERS_MAX).map(worker),
           )}`
         : ''

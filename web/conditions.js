@@ -32,14 +32,14 @@ function problem(list, pipeline) {
   const cause = list.some(each => each.cause !== c.cause) && c.cause ? `${subjectOf(c)}: ${c.cause}` : c.cause;
   return html`<p><b>${capitalized(c.problem)}</b>${pipeline ? '' : subjects(list)}
       <span class="why">${total && c.unit ? `${plural(total, c.unit)}, ` : ''}began ${ago(since)} ago</span></p>
-    <dl>${detail('Cause', cause)}${detail('Impact', pipeline && c.impact)}${detail('Fix', c.fix)}</dl>`;
+    <dl>${detail('Cause', cause)}${detail('Impact', pipeline && c.impact)}${detail(c.severity === 'info' ? 'Advice' : 'Fix', c.fix)}</dl>`;
 }
 
 // Renders conditions of one type as one row.
 function row(list, { group, pipeline }) {
   const [c] = list,
     problems = [...Map.groupBy(list, each => each.problem).values()].map(same => problem(same, pipeline));
-  return html`<li data-key="${c.type}" class="${c.severity}">${icon(c.severity, c.severity)}<div>${problems}</div>${
+  return html`<li data-key="${c.type}" class="${c.severity}">${icon(c.severity, c.severity === 'info' ? 'information' : c.severity)}<div>${problems}</div>${
     list.some(each => each.acknowledgeable)
       ? html`<button type="button" class="button" data-acknowledge="${c.type}" data-group="${group}"
           data-pipeline="${pipeline}">Acknowledge</button>`

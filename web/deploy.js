@@ -2,7 +2,7 @@
 // deploying.
 import { html, icon, render, plural, link, $ } from './dom.js';
 import { get, send } from './api.js';
-import { baseOf, refresh, workersInGroup, state } from './store.js';
+import { baseOf, isOneMachine, refresh, workersInGroup, state } from './store.js';
 import { changes, details, describeEffect, describeLosses, placementsOf, describeUnaffected, describeChange } from './changes.js';
 import { captureInputs, formatEvents, rows, summarize, testEvents, NO_RESULTS } from './trial.js';
 import { backtestView, createBacktest, summarizeBacktest } from './backtest.js';
@@ -161,6 +161,7 @@ function backtestStep(backtest, canRun) {
 }
 
 function placementStep(plan, isValid, isNew, currentWorkers, chosen) {
+  if (isOneMachine() && (!plan || chosen?.worker_id)) return '';
   const end = !plan
     ? isValid
       ? ''
@@ -216,7 +217,9 @@ export function mount(root, [group = '', name = '']) {
     <div class="two"><section class="panel"><header>${names}</header>
       <div class="editor"><pre aria-hidden="true" id="paint"></pre>
         <textarea id="source" spellcheck="false" autocomplete="off" autocapitalize="off"
-          aria-label="Program" aria-describedby="check"></textarea></div>
+          aria-label="Program" aria-describedby="editor-keys check"></textarea></div>
+      <p class="keys" id="editor-keys" tabindex="-1"><kbd>Tab</kbd> indents or completes. <kbd>Escape</kbd> leaves the
+      editor.</p>
       <div class="chips offers" id="offers" role="group"
       aria-label="Completions. Press Tab to accept the first one."></div></section>
       <div class="steps" id="steps"></div></div>`,
@@ -478,6 +481,7 @@ export function mount(root, [group = '', name = '']) {
     $('#events').value = adapted.usesSamples ? formatEvents(origin.events) : example.events;
     Object.assign(defaults, { group: example.name, name: 'rule', areFinal: false });
     replaceProgram(adapted.source);
+    $('#example').focus(); // The next arrow key selects the next rule.
     updateDefaults();
     debounce(load, 0);
   };
@@ -501,10 +505,9 @@ export function mount(root, [group = '', name = '']) {
   };
   source.onkeyup = source.onclick = renderSuggestions;
   source.onkeydown = e => {
-    // Tab completes or indents. After Escape, Tab moves the focus as usual.
-    if (e.key === 'Escape') source.free = true;
-    else if (e.key !== 'Tab') source.free = false;
-    else if (!source.free && !e.shiftKey) {
+    if (e.isComposing) return;
+    if (e.key === 'Escape') $('#editor-keys').focus();
+    else if (e.key === 'Tab' && !e.shiftKey) {
       e.preventDefault();
       insert(suggestions()[0]?.[1] ?? '    ');
     }

@@ -1,6 +1,6 @@
 // Entry point of the dashboard: routing, navigation, connection status, search and the API key prompt.
 import { $, html, icon, render, ago, now } from './dom.js';
-import { isStale, refresh, start, state, watch, STATE_LABELS } from './store.js';
+import { isStale, onWorker, refresh, start, state, watch, STATE_LABELS } from './store.js';
 import { currentCoordinator } from './api.js';
 import { dismiss, operate } from './actions.js';
 import { acknowledge } from './conditions.js';
@@ -75,6 +75,7 @@ async function route() {
   const { mount, title } = await screen[2]().catch(() => ({ mount: showLoadError }));
   if (navigation !== latestNavigation) return;
   if (mount !== showLoadError) sessionStorage.removeItem('perun reloads');
+  const { name: focused } = document.activeElement;
   unmount();
   $('#confirm').close();
   dismiss();
@@ -84,6 +85,8 @@ async function route() {
   unmount = mount(main, rest) || (() => {});
   nav(name);
   scrollTo(0, 0);
+  // A form that changes the URL is rendered again, and its field keeps the focus.
+  if (focused) $(`[name="${focused}"]`, main)?.focus();
   // Move the focus so that screen readers announce the new screen.
   if (!main.contains(document.activeElement)) main.focus({ preventScroll: true });
 }
@@ -108,12 +111,12 @@ function renderHeader() {
   render(
     $('#link'),
     state.downSince || state.denied
-      ? html`${icon('fail')}<span>${state.denied ? 'key rejected' : 'disconnected'}</span>`
+      ? html`${icon('fail')}<span>${state.denied ? 'not signed in' : 'disconnected'}</span>`
       : html`${icon('run')}<span
         title="Connected to ${currentCoordinator()}">${currentCoordinator().replace(/^https?:\/\//, '')}</span>`,
   );
   $('#link').className = `link ${state.downSince || state.denied ? 'bad' : 'ok'}`;
-  document.body.classList.toggle('stale', isStale());
+  document.body.classList.toggle('stale', state.ready && isStale());
   const hasNoLeader = state.ready && !state.downSince && !leader;
   const up = state.members.filter(m => m.status !== 'UNREACHABLE'),
     isMajority = up.length * 2 > state.members.length;
@@ -152,7 +155,7 @@ function search(text) {
         p.state,
         p.path,
         `#/p/${encodeURIComponent(p.group)}/${encodeURIComponent(p.name)}`,
-        p.state === 'run' ? `on ${p.worker_id}` : `${STATE_LABELS[p.state]} ${p.error || ''}`,
+        p.state === 'run' ? onWorker(p.worker_id) : `${STATE_LABELS[p.state]} ${p.error || ''}`,
       ]),
       ...[...new Set(state.pipelines.map(p => p.group))].map(g => [
         'group',
@@ -185,10 +188,10 @@ function paint() {
     ${STATE_LABELS[kind] ? icon(kind) : html`<i></i>`}<b>${name}</b><span>${note}</span></a></li>`;
   render(
     palette,
-    html`<input data-key="q" type="text" role="combobox" aria-expanded="true" aria-controls="hits"
+    html`<input data-key="q" type="text" role="combobox" aria-label="Search" aria-expanded="true" aria-controls="hits"
       aria-activedescendant="hit${choice}"
       placeholder="Search pipelines, workers and connectors" autocomplete="off" spellcheck="false">
-    <ul id="hits" role="listbox">${list.map(hit)}${list.length ? '' : html`<li class="none">No results.</li>`}</ul>
+    <ul id="hits" role="listbox" aria-label="Results">${list.map(hit)}${list.length ? '' : html`<li class="none">No results.</li>`}</ul>
     <p class="keys"><kbd>↑</kbd><kbd>↓</kbd> select <kbd>Enter</kbd> open <kbd>Esc</kbd> close</p>`,
   );
 }
@@ -262,7 +265,7 @@ for (await refresh(); !state.ready; await refresh()) {
       tab.</p>
       <p class="fields"><input type="password" name="key" aria-label="API key" autocomplete="off" required><button
       class="button main">Sign in</button></p>
-      ${sessionStorage['perun key'] ? html`<p class="why">${icon('fail')} Invalid API key.</p>` : ''}</form>`,
+      ${sessionStorage['perun key'] ? html`<p class="why" role="alert">${icon('fail')} Invalid API key.</p>` : ''}</form>`,
     );
     $('input', main).focus();
     await new Promise(done => {

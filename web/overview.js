@@ -1,6 +1,6 @@
 // Overview screen. Shows active alarms and pipeline health, followed by throughput, workers and recent activity.
 import { html, icon, render, count, rate, clock, ago, now, plural, $ } from './dom.js';
-import { isStale, isWorkerDown, state, watch, STATE_LABELS } from './store.js';
+import { isOneMachine, isStale, isWorkerDown, state, watch, STATE_LABELS } from './store.js';
 import { describeFailover, activities, describeActivity } from './activity.js';
 import { mountNewestAlarms } from './alarms.js';
 import { board } from './board.js';
@@ -57,7 +57,7 @@ function healthSummary(s) {
       'warn',
       `${whyStale(s)}: pipeline status is unknown`,
       `Last known status: ${count(countState(s, 'run'))} of ${plural(s.pipelines.length, 'pipeline')} healthy.` +
-        (s.staleSince ? ' Pipelines cannot fail over until a leader is elected.' : ''),
+        (s.staleSince && !isOneMachine() ? ' Pipelines cannot fail over until a leader is elected.' : ''),
     ];
   if (!s.pipelines.length) {
     if (!s.workers.length)
@@ -121,11 +121,11 @@ function firstSteps(s) {
 
 // ---- Counters ----
 const figures = s => html`
-  <div><dt>In</dt><dd>${rate(s.inRate)}<small>/s</small></dd><p>events received</p></div>
-  <div><dt>Out</dt><dd>${rate(s.outRate)}<small>/s</small></dd><p>results produced</p></div>
+  <div><dt>In</dt><dd>${rate(s.inRate)}<small>/s</small></dd><dd>events received</dd></div>
+  <div><dt>Out</dt><dd>${rate(s.outRate)}<small>/s</small></dd><dd>results produced</dd></div>
   <div><dt>Duplicates</dt><dd>${count(s.duplicates)}</dd>
-    <p>redelivered inputs since the pipelines started (upper bound)</p></div>
-  <div><dt>Rejected</dt><dd>${count(s.rejected)}</dd><p>undecodable inputs since the pipelines started</p></div>`;
+    <dd>redelivered inputs since the pipelines started (upper bound)</dd></div>
+  <div><dt>Rejected</dt><dd>${count(s.rejected)}</dd><dd>undecodable inputs since the pipelines started</dd></div>`;
 
 // ---- Failover timeline, with at most four phases for any number of pipelines ----
 function phases(n, chosen, done) {
@@ -256,8 +256,8 @@ export function mount(root) {
     root,
     html`<div id="top"></div><section class="panel" id="newest" hidden></section>
     <div class="cols" id="traffic"><section class="panel" id="rates"></section><dl class="figures"></dl></div>
-    <div class="cols">
-    <div><section id="workers" aria-labelledby="hw"><h2 id="hw">Workers <span class="legend" id="legend"></span></h2>
+    <div class="cols" id="lower">
+    <div><section id="workers" aria-labelledby="hw"><h2><span id="hw"></span> <span class="legend" id="legend"></span></h2>
     <div id="board" data-own></div></section>
       <section id="now"></section></div><aside id="side"></aside></div>`,
   );
@@ -268,8 +268,11 @@ export function mount(root) {
     render($('#top'), top(state, alarms));
     render($('.figures'), figures(state));
     $('#traffic').hidden = !state.pipelines.length;
-    $('#workers').hidden = !state.workers.length;
-    render($('#side'), sidebar(state, list));
+    $('#workers').hidden = !state.workers.length || (isOneMachine() && !state.pipelines.length);
+    $('#hw').textContent = isOneMachine() ? 'Pipelines' : 'Workers';
+    $('#lower').classList.toggle('single', isOneMachine());
+    $('#side').hidden = isOneMachine();
+    render($('#side'), isOneMachine() ? html`` : sidebar(state, list));
     render(
       $('#now'),
       html`<h2>Recent activity <a href="#/events">All events</a></h2>

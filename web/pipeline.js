@@ -3,7 +3,9 @@ import { html, icon, render, rate, count, clock, link, $ } from './dom.js';
 import {
   baseOf,
   describeLastMessage,
+  isOneMachine,
   isStale,
+  onWorker,
   replicas,
   state,
   total,
@@ -11,11 +13,11 @@ import {
   watchOperators,
   STATE_LABELS,
 } from './store.js';
-import { get, send } from './api.js';
+import { get } from './api.js';
 import { highlight } from './vpl.js';
 import { describeEvent, activities, describeActivity } from './activity.js';
 import { mount as trace, stoppedButton } from './trace.js';
-import { pipelineButtons } from './actions.js';
+import { moveButton, pipelineButtons } from './actions.js';
 import { conditionList } from './conditions.js';
 import { mountResults } from './results.js';
 import { mountState } from './state.js';
@@ -57,7 +59,7 @@ function siblings(p) {
   const replicaLink = r => html`<a href="#/p/${encodeURIComponent(r.group)}/${encodeURIComponent(r.name)}" ${
     r === p ? html`aria-current="page"` : ''
   }>
-    ${icon(r.state, STATE_LABELS[r.state])} ${r.shard || r.name} on ${r.worker_id || 'no worker'},
+    ${icon(r.state, STATE_LABELS[r.state])} ${r.shard || r.name}${onWorker(r.worker_id)},
     ${rate(r.inRate)}/s</a>`;
   return all.length < 2
     ? ''
@@ -66,22 +68,18 @@ function siblings(p) {
     <b>${count(total(all, 'out'))}</b> out</span>${all.map(replicaLink)}</p>`;
 }
 
-function head(p, { base, version, refused }) {
-  const others = state.workers.filter(w => w.status === 'ready' && w.id !== p.worker_id);
+function head(p, { base, version }) {
   return html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / <a href="#/g/${encodeURIComponent(p.group)}"
     title="Version history and rollback">${p.group}</a></p>
     <div class="titled"><h1>${p.name}</h1>
     <span class="state">${icon(p.state)}${isStale() ? 'last known: ' : ''}${STATE_LABELS[p.state]}${
       p.isPaused && p.state !== 'held' ? ' and paused' : ''
-    }${p.worker_id ? ` on ${p.worker_id}` : ', unassigned'}</span>
-      <span class="end">
-        <select class="button" id="target" aria-label="Move to another worker" ${others.length ? '' : html`hidden`}>
-        <option value="">Move to …</option>${others.map(w => html`<option>${w.id}</option>`)}</select>
-        <a class="button"
+    }${p.worker_id || isOneMachine() ? onWorker(p.worker_id) : ', unassigned'}</span>
+      <span class="end">${moveButton(p)}<a data-key="edit" class="button"
         href="${link('deploy', p.group, base)}">Edit</a>${pipelineButtons(p)}</span></div>
     <p class="facts"><span><b>${rate(p.inRate)}</b>/s in</span><span><b>${rate(p.outRate)}</b>/s out</span>
       ${p.worker_id && p.lastMessage ? html`<span id="last">${describeLastMessage(p.lastMessage)}</span>` : ''}
-      <span><b>${count(p.in)}</b> in, <b>${count(p.out)}</b> out since starting on this worker</span>
+      <span><b>${count(p.in)}</b> in, <b>${count(p.out)}</b> out since ${isOneMachine() ? 'the last start' : 'starting on this worker'}</span>
       ${
         p.filtered >= 0
           ? html`<span><b>${count(p.filtered)}</b> without output</span><span
@@ -89,11 +87,11 @@ function head(p, { base, version, refused }) {
         <span><b>${count(p.rejected)}</b> rejected inputs</span>
         <span><b>${count(p.duplicates)}</b> possibly duplicated</span>`
           : ''
-      }<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span>
+      }<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>${
+        isOneMachine() ? '' : `, epoch ${p.epoch}`
+      }</span>
       ${connectorLinks(p)}</p>
-    ${(p.backlogs || []).map(backlogRow)}${siblings(p)}${
-      refused ? html`<p class="reason" role="alert">${icon('fail')} Could not move the pipeline: ${refused}</p>` : ''
-    }
+    ${(p.backlogs || []).map(backlogRow)}${siblings(p)}
     ${conditionList({ group: p.group, pipeline: p.name })}`;
 }
 
@@ -167,7 +165,7 @@ const program = (rows, counts, problem) =>
 export function mount(root, [group, name, requestedTab, line]) {
   const tab = Object.hasOwn(TABS, requestedTab) ? requestedTab : 'results',
     path = `${group}/${name}`,
-    shown = { base: baseOf(name), version: 0, refused: '' };
+    shown = { base: baseOf(name), version: 0 };
   let rows = null,
     isDeleted = false,
     problem = '',
@@ -243,19 +241,6 @@ export function mount(root, [group, name, requestedTab, line]) {
     loaded = now;
     update();
   };
-  root.onchange = async e => {
-    if (e.target.id !== 'target' || !e.target.value) return;
-    try {
-      await send('POST', `/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/migrate`, {
-        target_worker_id: e.target.value,
-      });
-      shown.refused = '';
-    } catch (error) {
-      shown.refused = error.message;
-    }
-    e.target.value = '';
-    update();
-  };
   const mountInputs = panel => {
     render(
       panel,
@@ -287,6 +272,5 @@ export function mount(root, [group, name, requestedTab, line]) {
     stop();
     unmountTab();
     clearTimeout(retryTimer);
-    root.onchange = null;
   };
 }

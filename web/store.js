@@ -1,7 +1,6 @@
 // The dashboard's copy of the cluster state. When the event stream signals a change, the store refetches the lists of
 // pipelines and workers and notifies the screens.
 import { get, followEvents, addCoordinators } from './api.js';
-import { isSameOutage } from './activity.js';
 import { ago, compareNames, now } from './dom.js';
 
 export const state = {
@@ -27,6 +26,11 @@ export const state = {
 };
 // True if the state is only the last known one.
 export const isStale = () => Boolean(state.downSince || state.staleSince || state.denied);
+// True for one coordinator with one worker. Nodes that are down count too. Nothing can move or fail over on one machine,
+// so the screens omit placement, epochs and elections.
+export const isOneMachine = () => state.members.length === 1 && state.workers.length <= 1;
+// Returns " on WORKER", or "" on one machine.
+export const onWorker = id => (isOneMachine() ? '' : ` on ${id || 'no worker'}`);
 export const isWorkerDown = w => /unhealthy|dead/.test(w.status);
 
 const listeners = new Set();
@@ -257,6 +261,11 @@ const coalesce = work => {
 const scheduleRefresh = coalesce(refresh);
 
 const scheduleConnectorReload = coalesce(() => guarded(loadConnectors));
+
+export const lastSignOfLife = e => Date.parse(e.at) - (e.detail?.silent_ms || 0);
+// True if the worker of a worker_lost event has not responded since its earlier worker_silent event.
+export const isSameOutage = (silence, loss) =>
+  silence.subject.id === loss.subject.id && lastSignOfLife(loss) < Date.parse(silence.at);
 
 // Loads the recent events, going back at least to the last worker loss so that its failover is shown in full. Returns
 // [events, index of the last event].

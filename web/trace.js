@@ -1,6 +1,7 @@
 // Live trace panel. Shows the outcome of each input and the conditions that filter inputs out.
-import { html, icon, render, count, clock, plural, now, $ } from './dom.js';
+import { html, icon, render, count, clock, plural, now, segments, $ } from './dom.js';
 import { follow } from './api.js';
+import { baseOf, onWorker } from './store.js';
 
 const BUFFERED_MAX = 400,
   SHOWN_MAX = 60,
@@ -15,7 +16,7 @@ const describeDelivery = d =>
   (d.response ? ` (${d.response})` : '');
 const moved = m =>
   m.why === 'restarted'
-    ? `Restarted on ${m.worker_id}, version ${m.version}`
+    ? `Restarted${onWorker(m.worker_id)}, version ${m.version}`
     : `${m.why === 'lost' ? `${m.from} was lost` : `Moved from ${m.from}`}. Resumed on ${m.worker_id}${
         m.after_ms === null ? '' : ` after ${m.after_ms} ms`
       }`;
@@ -49,26 +50,30 @@ const reason = r =>
 // Mounts the panel. `onReasons` receives the number of inputs stopped by each condition, with its program line. Returns
 // [a function that stops the trace, a function that toggles filtering by line].
 export function mount(root, [group, name], onReasons) {
-  const path = `/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/trace`,
-    list = [],
+  const list = [],
     rules = new Map(),
-    outcomes = {};
+    problems = new Map(); // By replica number. A problem of the whole trace has the key undefined.
   let serial = 0,
+    outcomes = {},
+    topic = '',
+    stopFollowing = null,
     drawn = [],
     all = 0,
     outcomeFilter = '',
     lineFilter = 0,
     isPaused = false,
-    problem = 'Connecting to the worker …',
     frameId = 0;
   render(
     root,
-    html`<header><h2>Live inputs</h2><span class="end" id="holding"></span></header>
+    html`<header><h2>Live inputs</h2><span class="end"><input id="topic-filter" type="search" spellcheck="false"
+      autocapitalize="off" placeholder="Topic filter, then Enter" aria-label="Topic filter, such as ovens/7/#"
+      title="+ matches one level, and # matches all remaining levels"><span class="end" id="holding"></span></span></header>
       <div class="chips" id="outcomes"></div>
     <ul class="reasons" id="reasons"></ul>
     <ol class="trace" id="trace" tabindex="0" aria-label="Live inputs, newest first"></ol>`,
   );
-  const rows = $('#trace', root);
+  const rows = $('#trace', root),
+    field = $('#topic-filter', root);
 
   const update = () => {
     const seen = Object.keys(ICONS)
@@ -107,9 +112,9 @@ export function mount(root, [group, name], onReasons) {
     const shown = drawn
       .filter(t => (!outcomeFilter || t.outcome === outcomeFilter) && (!lineFilter || isAt(t)))
       .slice(0, SHOWN_MAX);
-    const empty =
-      problem ||
-      (shown.length ? '' : drawn.length ? 'No recent inputs match the filter.' : 'Waiting for the first input …');
+    const waiting = `Waiting for the first input ${topic ? `on ${topic} ` : ''}…`,
+      [problem] = problems.values(),
+      empty = problem || (shown.length ? '' : drawn.length ? 'No recent inputs match the filter.' : waiting);
     render(
       rows,
       html`${empty ? html`<li data-key="none"><span class="empty">${empty}</span></li>` : ''}${shown.map(row)}`,
@@ -125,10 +130,12 @@ export function mount(root, [group, name], onReasons) {
     list.unshift({ at: now(), ...t, serial: ++serial });
     list.length = Math.min(list.length, BUFFERED_MAX);
   };
+  const running = ({ replica }) => {
+    problems.delete(undefined);
+    problems.delete(replica);
+  };
   const on = {
-    running: () => {
-      problem = '';
-    },
+    running,
     input: put,
     reasons: sum => {
       all += sum.inputs;
@@ -136,21 +143,35 @@ export function mount(root, [group, name], onReasons) {
       for (const r of sum.reasons) add(rules, r);
     },
     moved: m => {
-      problem = '';
+      running(m);
       put({ icon: 'move', note: moved(m) });
     },
-    waiting: ({ text }) => {
-      problem = `${group}/${name}: ${text}`;
-    },
+    waiting: ({ replica, text }) =>
+      problems.set(replica, `${group}/${replica === undefined ? name : `${baseOf(name)}#${replica}`}: ${text}`),
+    end: () => problems.clear(),
     delivery: d => {
       // An input's own entry already shows the outputs that were delivered without a problem.
       if (d.cause === 'timer' || d.status === 'refused')
         put({ at: d.at, icon: d.status === 'refused' ? 'fail' : 'out', note: describeDelivery(d) });
     },
-    error: text => {
-      problem = text;
-    },
+    error: text => problems.set(undefined, text),
   };
+  // The worker applies the topic filter before it samples. Any replica may receive the topic, so all are traced.
+  const start = () => {
+    topic = field.value;
+    stopFollowing?.();
+    [list.length, drawn, serial, all, outcomes, outcomeFilter, isPaused] = [0, [], 0, 0, {}, '', false];
+    rules.clear();
+    problems.clear();
+    problems.set(undefined, 'Connecting to the worker …');
+    const path = topic
+      ? `${segments(group, baseOf(name))}/trace?topic=${encodeURIComponent(topic)}`
+      : `${segments(group, name)}/trace`;
+    stopFollowing = follow(`/pipelines/${path}`, on, scheduleUpdate);
+    scheduleUpdate();
+  };
+  field.onchange = () => field.value !== topic && start();
+  field.oninput = () => !field.value && field.onchange();
   root.onclick = e => {
     const button = e.target.closest('button');
     if (!button) return;
@@ -160,8 +181,7 @@ export function mount(root, [group, name], onReasons) {
     update();
   };
   rows.onpointerleave = scheduleUpdate;
-  const stopFollowing = follow(path, on, scheduleUpdate);
-  scheduleUpdate();
+  start();
   const stop = () => {
     stopFollowing();
     cancelAnimationFrame(frameId);

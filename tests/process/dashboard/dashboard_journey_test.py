@@ -22,6 +22,8 @@ DRAWN_SERIES = """(() => {
   }
   return [...document.querySelectorAll('#plot .series i')].filter(e => colors.has(getComputedStyle(e).backgroundColor)).length;
 })()"""
+# JavaScript that returns the cells of the table of outputs, without the times.
+OUTPUT_TABLE = "[...document.querySelectorAll('#outputs tr')].map(r => [...r.cells].slice(1).map(c => c.textContent))"
 # Responds to the next trials like a coordinator that is busy with another trial.
 REFUSE_TRIALS = """(() => {
   let left = 3;
@@ -117,7 +119,7 @@ def test_first_rule_from_an_empty_cluster_to_its_deletion(site, page, publish):
     for kiln, celsius in ("a", 85.5), ("a", 20), ("b", 99.25), ("a", 86.5):
         publish(f"kilns/{kiln}", {"kiln": kiln, "celsius": celsius})
     page.wait_text("3 outputs", "#seen")
-    page.fill("[name=split]", "kiln")
+    # The rule has no key, so the dashboard finds the field that names the device.
     assert page.text("#plot .series").split() == ["a", "86.5", "b", "99.25"]
     wait_until(lambda: page.run(DRAWN_SERIES) == 2, 60, "both series to be drawn")
 
@@ -129,6 +131,7 @@ def test_first_rule_from_an_empty_cluster_to_its_deletion(site, page, publish):
     assert site.api().get("pipeline-groups/first-rule").json["status"] == "paused"
     page.click("[data-operation=resume]")
     page.wait_text("123.5", "#outputs")
+    page.click("#views [value=JSON]")
     assert [json.loads(text)["celsius"] for text in page.texts("#outputs code")] == [123.5, 86.5, 99.25, 85.5]
 
     wait_until(lambda: "backlogs" not in site.api().get("pipelines/first-rule/rule").json, 60, "the end of the backlog")
@@ -150,8 +153,9 @@ def test_results_start_with_recent_outputs_and_survive_a_reconnect(site, page, p
 
     def check_shown(count):
         page.wait_text(f"{count - 0.5}", "#outputs")
-        assert [json.loads(text)["celsius"] for text in page.texts("#outputs code")] == [
-            value + 0.5 for value in reversed(range(count))
+        assert page.run(OUTPUT_TABLE) == [
+            ["Key", "celsius", "Sent to"],
+            *(["ab"[value % 2], str(value + 0.5), "out"] for value in reversed(range(count))),
         ]
         assert page.text("#seen") == f"{count} outputs"
 
@@ -174,6 +178,86 @@ def test_results_start_with_recent_outputs_and_survive_a_reconnect(site, page, p
     wait_until(lambda: not page.run("window.isOld"))
     check_shown(12)
     page.review("recent")
+
+
+def test_results_table_handles_mixed_streams_and_any_value(site, page, publish):
+    deploy(
+        site,
+        p="""stream Raw = R.from(mq, topic: "in").to(mq, topic: "raw")
+        stream Wide = W.from(mq, topic: "wide").partition_by(id).emit(id, n).to(mq, topic: "out")""",
+    )
+    page.run("location.hash = '#/p/g/p'")
+    page.wait_text("Waiting for the next output", "#results")
+    publish("in", {"id": 2**63 - 1, "motor": {"rpm": 0.1 + 0.2}, "tags": [1, "a"], "gone": None, "note": "x" * 999})
+    page.wait_text("1 output", "#seen")
+    publish("wide", {"id": "k0", "n": 0})
+    page.wait_text("2 outputs", "#seen")
+    assert page.run(OUTPUT_TABLE) == [
+        ["Stream", "id", "motor.rpm", "tags", "gone", "note", "n", "Sent to"],
+        ["Wide", "k0", "", "", "", "", "0", "out"],
+        ["Raw", str(2**63 - 1), "0.3", '[1,"a"]', "null", "x" * 200, "", "raw"],
+    ]
+    page.review("mixed")
+    publish("in", {f"f{n}": n for n in range(40)})
+    page.wait_text("The JSON view shows 22 more fields", "#outputs")
+    page.click("#views [value=JSON]")
+    assert json.loads(page.texts("#outputs code")[2])["note"] == "x" * 999
+
+    page.fill("#stream", "Wide")
+    wait_until(lambda: page.text("#seen") == "1 output", 60, "the outputs of one stream")
+    for n in range(1, 12):
+        publish("wide", {"id": f"k{n}", "n": n + 0.5})
+    page.wait_text("Showing 8 of 12 series", "#plot-note")
+    wait_until(lambda: page.run(DRAWN_SERIES) == 8, 60, "the series to be drawn")
+    page.fill("#key", "k11")
+    wait_until(lambda: page.text("#plot .series").split() == ["k11", "11.5"], 60, "the series of one key")
+
+
+def test_topic_filter_finds_a_device_on_another_shard(site, page, publish):
+    site.add_mqtt_connector()
+    source = 'stream S = R.from(mq, topic: "in/+/t").where(v > 1)'
+    site.deploy("g", {"p": {"source": source, "shards": ["in/a/#", "in/b/#"]}})
+    page.run("location.hash = '#/p/g/p%230/inputs'")
+    page.wait_text("Waiting for the first input …", "#trace")
+    page.fill("#topic-filter", "in/b#")
+    page.wait_text("each wildcard must be a whole level", "#trace")
+    page.fill("#topic-filter", "+/b/#")
+    page.wait_text("Waiting for the first input on +/b/#", "#trace")
+    wait_until(
+        lambda: [publish(f"in/{d}/t", {"v": 0}) for d in "ab"] and "in/b/t" in page.text("#trace"), 60, "b", every=0.2
+    )
+    assert "in/a/t" not in page.text("#trace")
+    page.review("topic-filter")
+    page.fill("#topic-filter", "")
+    wait_until(lambda: publish("in/a/t", {"v": 0}) or "in/a/t" in page.text("#trace"), 60, "a", every=0.2)
+
+
+def test_move_and_drain_ask_first(site, page):
+    def ask_to_move():
+        page.run("document.querySelector('[data-operation=move]').focus()")
+        page.press("ArrowDown", "Enter")
+        page.wait_text("shares a feed with 1 other pipeline", "#confirm[open]")
+        assert page.run("document.activeElement.id") == "target"
+
+    counter = 'stream S = R.from(mq, topic: "in").window(9).aggregate(n: count())'
+    deploy(site, p=counter, q=counter)
+    [other] = {"w1", "w2"} - {home := site.placements()["g/p"][0]}
+    page.run(f"location.hash = '#/pipelines/worker:{home}'")
+    page.click("[data-act=drain]")
+    page.click("#stay")
+    page.run("location.hash = '#/p/g/p'")
+    page.wait_text(f" on {home}", ".state")
+    ask_to_move()
+    page.review("move")
+    page.press("ArrowDown", "Escape")
+    assert [url for url in page.requests if url.endswith(("/migrate", "/drain"))] == []
+    ask_to_move()
+    page.press("Tab", "Enter")
+    page.wait_text(f" on {other}", ".state")
+    for screen, text in ("", "g/q"), ("events", f"g/q moved from {home} to {other}"):
+        page.run(f"location.hash = '#/{screen}'")
+        page.wait_text(text, "main")
+        assert "+others" not in page.run("document.body.textContent")
 
 
 def test_device_data_is_never_interpreted_as_markup(site, page, publish):
@@ -274,6 +358,13 @@ def test_topics_omit_databases_and_show_each_record_of_a_log_once(site, page, tm
         page.run(REFUSE_TRIALS)
         page.click("#create")
         page.wait_text("2 events, 2 outputs", "#test")
+        site.deploy("g", {"p": 'stream S = R.from(log, topic: "orders.>").where(eur > 1)'})
+        page.run("location.hash = '#/p/g/p/inputs'")
+        for topic, subject in ("*.a", "orders.a"), ("+/b/#", "orders.b.x"):
+            page.fill("#topic-filter", topic)
+            page.wait_text(f"Waiting for the first input on {topic}", "#trace")
+            client.request_all([(each, b'{"eur":1}') for each in ("orders.c", subject)])
+            assert "orders.c" not in page.wait_text(subject, "#trace")
 
 
 def test_graph_chains_pipelines_and_rates_are_shown_from_before_the_page_opened(site, page, publish):

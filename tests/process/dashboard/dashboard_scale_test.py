@@ -120,7 +120,9 @@ def test_keyboard_navigation(page):
     page.wait_text("press-770", "h1")
     show(page, "deploy/hall-0/press-3")
     page.run("document.querySelector('#source').focus()")
-    page.press("Escape", "Tab")
+    page.press("Escape")
+    assert "Escape leaves the editor" in focus("innerText")
+    page.press("Tab")
     assert focus("id") != "source" and page.run("document.querySelector('#source').value") == SOURCE
 
 

@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from tests.api.scripted_worker import ScriptedWorker
 from tests.harness.browser import Page
 from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
@@ -186,6 +187,43 @@ def test_headlines_and_last_messages_are_true(site, page, publish):
     page.wait_text("Not connected: cluster status is unknown", "h1")
     show(page, "connectors")
     page.wait_text("Unknown", "[data-key=plant]")
+
+
+def test_one_machine_shows_no_cluster_details(site, page, publish):
+    def cluster_words(screen, text):
+        show(page, screen)
+        shown = page.wait_text(text, f"main.screen-{screen.split('/')[0] or 'overview'}")
+        page.review(f"single-{screen.replace('/', '-')}")
+        assert not re.search(r"\+others|feed:", page.run("document.body.textContent")), screen
+        return re.findall(r"(?i)epoch|\bterm\b|placement|standby|fail(?:ed)? ?over|leader|raft|move to|on w1", shown)
+
+    counter = 'stream S = R.from(plant, topic: "in").window(9).aggregate(n: count()).to(plant, topic: "out")'
+    site.deploy("g", {"p": counter, "q": counter})
+    site.workers[0].kill()
+    wait_until(lambda: site.worker_states()["w1"] == "unhealthy", 60, "the worker to be lost")
+    page.open(f"{site.coordinators[0].url}/ui/")
+    assert cluster_words("", "Its 2 pipelines were interrupted") == []
+    assert cluster_words("events", "w1 was lost") == []
+    site.workers[0].start()
+    screens = {
+        "": "All 2 pipelines healthy",
+        "pipelines": "g/q",
+        "p/g/p/inputs": "Group g was created",
+        "g/g": "Pipeline p: added",
+        "graph": "g/q",
+        "deploy/g/p": "no problems",
+        "connectors": "Connected",
+        "events": "w1 recovered",
+        "cluster": "1 coordinator and 1 worker are up",
+    }
+    assert {screen: cluster_words(screen, text) for screen, text in screens.items()} == dict.fromkeys(screens, [])
+
+    # A second worker makes it a cluster, even while that worker is down.
+    with contextlib.closing(ScriptedWorker(site.coordinators[0], "w2")) as second:
+        second.join()
+    page.wait_text("1 worker down", "h1")
+    assert "Epoch" in cluster_words("pipelines", "Worker")
+    assert "failover" in cluster_words("", "Coordinators")
 
 
 def test_long_names_are_readable_on_a_phone(site, page, publish):

@@ -285,7 +285,7 @@ def test_connectors_are_shown_before_the_history_has_loaded(deployed, page):
 def test_sample_program_deploys_unchanged(deployed, page):
     page.open(f"{deployed.coordinators[0].url}/ui/#/deploy")
     page.wait_text("no problems", "#check")
-    page.wait_text("will run on w1", "#placement")
+    page.wait_text("Pipeline hot: added", "#change")
     page.run("document.querySelector('#deploy').click()")
     page.wait_text("Deployed in", "#go")
     assert (
@@ -299,15 +299,10 @@ def test_sample_program_deploys_unchanged(deployed, page):
 def test_invalid_name_is_explained_and_a_connector_link_selects_its_row(deployed, page):
     page.open(f"{deployed.coordinators[0].url}/ui/#/deploy")
     page.wait_text("no problems", "#check")
-    for name, selector, expected_text in ("炉 <b>", "#go", "name must match [A-Za-z0-9]"), (
-        "oven",
-        "#placement",
-        "will run on w1",
-    ):
-        page.run(
-            f"(e => {{ e.value = '{name}'; e.dispatchEvent(new Event('input', {{bubbles: true}})); }})(document.querySelector('#group'))"
-        )
-        page.wait_text(expected_text, selector)
+    page.fill("#group", "炉 <b>")
+    page.wait_text("name must match [A-Za-z0-9]", "#go")
+    page.fill("#group", "oven")
+    page.wait_text("This creates a new group", "#go")
     assert "must match" not in page.text("#go")
     page.run("location.hash = '#/connectors/mq'")
     page.wait_text("mq", "main [aria-current]")
@@ -371,7 +366,7 @@ def test_live_events_can_be_tested_before_deploying_a_change(deployed, page):
     page.open(f"{deployed.coordinators[0].url}/ui/#/deploy/filters/p1")
     page.wait_text("no changes")
     change_source(page, "50.0", "60.0")
-    page.wait_text("Pipeline p1: changed and will restart on w1. 3 other pipelines are not affected", "#change")
+    page.wait_text("Pipeline p1: changed and will restart. 3 other pipelines are not affected", "#change")
     assert page.run("[...document.querySelectorAll('.diff mark')].map(m => m.textContent)") == ["50", "60"]
     source = Source(deployed.broker.port, [])
 
@@ -525,7 +520,7 @@ def test_group_screen_shows_versions_and_previews_a_rollback(deployed, page):
     page.run("document.querySelector('[data-version=\"1\"]').click()")
     page.wait_text("Roll back to version 1", "#difference")
     page.run("document.querySelector('#back').click()")
-    page.wait_text("Pipeline hot: changed and will restart on w1", "#confirm")
+    page.wait_text("Pipeline hot: changed and will restart", "#confirm")
     assert "1 other pipeline is not affected" in page.text("#confirm")
     page.run("document.querySelector('#sure').click()")
     page.wait_text("Version 1 restored as version 3, running", "#head")
@@ -550,7 +545,7 @@ def test_replicas_share_one_row_and_the_screen_follows_an_update(deployed, page)
     wait_until(lambda: page.text("#rows .why") == "3 replicas", 60, "one row for all replicas")
     assert page.run("[...document.querySelectorAll('#rows a')].map(a => a.textContent)") == ["shared/many"]
     page.run("document.querySelector('#rows a').click()")
-    page.wait_text("many#2 on w1", "#replicas")
+    page.wait_text("many#2,", "#replicas")
     page.click(".tabs [href$=inputs]")
     page.wait_text("51.0", "#program")
     put("52.0")
@@ -573,7 +568,7 @@ def test_editor_preserves_passwords_and_offers_completions(deployed, page):
         assert page.text("#offers").startswith(offered.replace(" ", "\n"))
         page("Input.dispatchKeyEvent", type="keyDown", key="Tab", windowsVirtualKeyCode=9)
     page("Input.insertText", text=', topic: "out/own")')
-    page.wait_text("Pipeline p: changed and will restart on w1", "#change")
+    page.wait_text("Pipeline p: changed and will restart", "#change")
     page.run("document.querySelector('#deploy').click()")
     page.wait_text("Deployed in", "#go")
     edited = {
@@ -657,8 +652,11 @@ def test_response_is_ignored_after_leaving_its_screen(page):
         workers=0,
         broker=False,
         coordinator_flags=["--ping-misses", "1000", "--heartbeat-timeout", "600"],
-    ) as cluster, contextlib.closing(ScriptedWorker(cluster.coordinators[0], "w1")) as worker:
+    ) as cluster, contextlib.closing(ScriptedWorker(cluster.coordinators[0], "w1")) as worker, contextlib.closing(
+        ScriptedWorker(cluster.coordinators[0], "w2")
+    ) as other:
         worker.join()
+        other.join()
         cluster.add_mqtt_connector(url="mqtt://127.0.0.1:9")
         assert (
             cluster.api()
@@ -677,6 +675,7 @@ def test_response_is_ignored_after_leaving_its_screen(page):
                     60,
                     button,
                 )
+                page.run("document.querySelector('#confirm[open] #sure')?.click()")
             wait_until(lambda: page.run("held.length"), 60, f"the response to {part}")
             page.run("location.hash = '#/connectors'")
             page.wait_text("mq", "main.screen-connectors")
@@ -754,6 +753,12 @@ def test_api_key_is_requested_and_stored_only_in_the_tab(page):
     with Cluster(coordinators=1, workers=0, broker=False, key="secret") as guarded:
         page.open(f"{guarded.coordinators[0].url}/ui/")
         page.wait_text("This cluster requires an API key")
+        page.wait_text("not signed in", "#link")
+        assert page.run("(s => [s.opacity, s.filter])(getComputedStyle(document.querySelector('main')))") == [
+            "1",
+            "none",
+        ]
+        page.review("sign-in")
         page.run(
             "(() => { document.querySelector('form input').value = 'secret'; document.querySelector('form button').click(); })()"
         )
@@ -795,7 +800,7 @@ def test_viewer_sees_outcomes_without_payloads_and_a_revoked_key_is_reported(pag
         page.click("[data-operation=pause]")
         page.wait_text("Could not pause filters", "#toast")
         page.run("location.hash = '#/deploy/filters/p0'")
-        page.wait_text("stays on w1", "#placement")
+        page.wait_text("no problems", "#check")
         page.run("document.querySelector('#take').click()")
         page.wait_text("Live events contain payloads and require an operator key", "#test")
         page.run(
@@ -925,6 +930,10 @@ def accessibility_tree(page, screen):
 
 
 CONTROLS = {"button", "combobox", "DisclosureTriangle", "image", "link", "option", "searchbox", "textbox"}
+# JavaScript that lists the links that are next to other text and are not underlined.
+PLAIN_LINKS = """[...document.querySelectorAll('main a:not(.button, .chip)')].filter(a =>
+  [...a.parentNode.childNodes].some(n => n.nodeType === 3 && n.data.trim()) && !a.closest('h2')
+  && getComputedStyle(a).textDecorationLine === 'none').map(a => a.outerHTML)"""
 PICTURES = os.environ.get("PERUN_PICTURES")
 # Each entry has a screen's route, text that appears once the screen has loaded, and an optional screenshot name and
 # size.
@@ -940,7 +949,7 @@ SCREENS = [
     ("c/plant", "Test connection", None),
     ("g/ovens", "Pipeline hot: added", None),
     ("deploy/ovens/hot", "a different outcome", ("change", 1200, 640)),
-    ("deploy", "no problems", None),
+    ("deploy", "will run on hall-", None),
     ("connectors", "connection refused", None),
     ("events", "was lost", None),
     ("cluster", "rejoins automatically", None),
@@ -972,6 +981,8 @@ def test_every_screen_is_accessible_during_an_incident(plant, page):
             )
             == []
         ), screen
+        assert "" not in page.texts("thead tr > *"), screen
+        assert page.run(PLAIN_LINKS) == [], screen
         parts = accessibility_tree(page, screen)
         levels = [level for role, _, level in parts if role == "heading"]
         assert (
