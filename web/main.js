@@ -107,11 +107,12 @@ function nav(name) {
 
 function renderHeader() {
   nav(location.hash.split('/')[1] || '');
-  const leader = state.members.find(m => m.is_leader);
+  const leader = state.members.find(m => m.is_leader),
+    denial = sessionStorage['perun key'] ? 'key rejected' : 'not signed in';
   render(
     $('#link'),
     state.downSince || state.denied
-      ? html`${icon('fail')}<span>${state.denied ? 'not signed in' : 'disconnected'}</span>`
+      ? html`${icon('fail')}<span>${state.denied ? denial : 'disconnected'}</span>`
       : html`${icon('run')}<span
         title="Connected to ${currentCoordinator()}">${currentCoordinator().replace(/^https?:\/\//, '')}</span>`,
   );
@@ -263,8 +264,8 @@ for (await refresh(); !state.ready; await refresh()) {
       html`<form class="key"><h1>This cluster requires an API key</h1>
       <p class="why">A key with the viewer role is enough for read-only access. The key is stored only in this browser
       tab.</p>
-      <p class="fields"><input type="password" name="key" aria-label="API key" autocomplete="off" required><button
-      class="button main">Sign in</button></p>
+      <p class="fields"><input type="password" name="key" aria-label="API key" placeholder="API key"
+      autocomplete="off" required><button       class="button main">Sign in</button></p>
       ${sessionStorage['perun key'] ? html`<p class="why" role="alert">${icon('fail')} Invalid API key.</p>` : ''}</form>`,
     );
     $('input', main).focus();

@@ -193,7 +193,7 @@ def test_one_machine_shows_no_cluster_details(site, page, publish):
     def cluster_words(screen, text):
         show(page, screen)
         shown = page.wait_text(text, f"main.screen-{screen.split('/')[0] or 'overview'}")
-        page.review(f"single-{screen.replace('/', '-')}")
+        page.review(re.sub(r"\W", "-", f"machine {text}"))
         assert not re.search(r"\+others|feed:", page.run("document.body.textContent")), screen
         return re.findall(r"(?i)epoch|\bterm\b|placement|standby|fail(?:ed)? ?over|leader|raft|move to|on w1", shown)
 
@@ -208,6 +208,7 @@ def test_one_machine_shows_no_cluster_details(site, page, publish):
     screens = {
         "": "All 2 pipelines healthy",
         "pipelines": "g/q",
+        "p/g/p": "no valid event",
         "p/g/p/inputs": "Group g was created",
         "g/g": "Pipeline p: added",
         "graph": "g/q",

@@ -801,8 +801,12 @@ def test_viewer_sees_outcomes_without_payloads_and_a_revoked_key_is_reported(pag
         page.wait_text("Could not pause filters", "#toast")
         page.run("location.hash = '#/deploy/filters/p0'")
         page.wait_text("no problems", "#check")
-        page.run("document.querySelector('#take').click()")
-        page.wait_text("Live events contain payloads and require an operator key", "#test")
+        wait_until(
+            lambda: "payloads and require an operator key" in page.text("#test") or page.click("#take"),
+            120,
+            "the capture to be refused",
+            every=0.5,
+        )
         page.run(
             """(e => { e.value = 'in/0 {"event_type":"SensorReading","temperature":1}'; e.dispatchEvent(new Event('input', {bubbles: true})); })
             (document.querySelector('#events'))"""
