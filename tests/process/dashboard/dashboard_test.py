@@ -770,12 +770,13 @@ def test_non_ascii_key_is_reported_as_invalid_and_not_as_an_outage(page):
     with Cluster(coordinators=1, workers=0, broker=False, key="secret") as guarded:
         page.open(f"{guarded.coordinators[0].url}/ui/")
         page.wait_text("This cluster requires an API key")
-        page.wait_text("key rejected", "#link")  # The status is rendered in the next animation frame.
+        page.wait_text("not signed in", "#link")  # The status is rendered in the next animation frame.
         page.run(
             "(() => { document.querySelector('form input').value = '鍵'; document.querySelector('form button').click(); })()"
         )
         wait_until(lambda: "Invalid API key" in page.text("main") or page.text("#notice"), 120, "a response")
-        assert (page.text("#link").strip(), page.text("#notice")) == ("key rejected", "")
+        page.wait_text("key rejected", "#link")
+        assert page.text("#notice") == ""
 
 
 def test_viewer_sees_outcomes_without_payloads_and_a_revoked_key_is_reported(page, tmp_path):
