@@ -216,6 +216,7 @@ struct group_diff {
     const struct json *plan;
     struct text_builder out;
     bool has_changes;
+    bool is_brief; /* See client_find_is_brief. */
 };
 
 static void append_effect(struct group_diff *diff, const char *pipeline, const struct json *effect)
@@ -226,6 +227,8 @@ static void append_effect(struct group_diff *diff, const char *pipeline, const s
     const char *before = text_builder_cstr(&from), *after = text_builder_cstr(&to);
     if (strcmp(after, NO_WORKER) == 0)
         text_append_cstr(&diff->out, "will wait for an eligible worker");
+    else if (diff->is_brief)
+        text_append_cstr(&diff->out, "will restart");
     else if (!json_bool_or(effect, "moves", false))
         text_append_format(&diff->out, "will restart on %s", after);
     else
@@ -252,7 +255,7 @@ static void diff_pipeline(struct group_diff *diff, const struct json *desired)
     const struct json *old = spec_find_pipeline(diff->before, text_of(name));
     OWNED(text_builder) workers = {0}, changes = {0}, masked = {0};
     if (old == NULL) {
-        append_workers(&workers, diff->planned, name);
+        if (!diff->is_brief) append_workers(&workers, diff->planned, name);
         text_append_format(&diff->out, "  pipeline %s: new%s%s\n", name, workers.length == 0 ? "" : ", on ",
                            text_builder_cstr(&workers));
         diff->has_changes = true;
@@ -368,13 +371,16 @@ static int diff_group(struct client *client, const struct spec_item *item, const
         spec_item_print_error(client, item, &plan);
         return client_exit_code(&plan);
     }
+    bool is_brief = false;
     if (exit_code == EXIT_OK) exit_code = client_get_group(client, item->name, &group, &version);
+    if (exit_code == EXIT_OK) exit_code = client_find_is_brief(client, &is_brief);
     if (exit_code != EXIT_OK) return exit_code;
     struct group_diff diff = {.before = json_get(version.json, "spec"),
                               .after = wanted,
                               .running = json_get(group.json, "placements"),
                               .planned = json_get(plan.json, "placements"),
-                              .plan = plan.json};
+                              .plan = plan.json,
+                              .is_brief = is_brief};
     diff_specs(&diff);
     diff.has_changes = json_bool_or(plan.json, "changes", diff.has_changes);
     summary->changes += diff.has_changes;

@@ -181,7 +181,8 @@ def test_diff_does_not_report_a_rescale_as_a_migration(single):
         )
 
     assert perun(single, "apply", "-", stdin=group(2)).returncode == 0
-    assert [perun(single, "diff", "-", stdin=group(replicas)).stdout.splitlines()[1] for replicas in (1, 3)] == [
+    diffs = [perun(single, "diff", "-", "-o", "wide", stdin=group(replicas)).stdout for replicas in (1, 3)]
+    assert [diff.splitlines()[1] for diff in diffs] == [
         "  pipeline p: changed, will restart on w1",
         "  pipeline p: changed, will restart on w1, w1, w1",
     ]

@@ -75,7 +75,7 @@ group plant: changed
     + 
     + stream Other = X.from(mq, topic: "in/9")
     worker_selector: {{}} -> {{"zone":"a"}}
-  pipeline more: new, on w1, w1
+  pipeline more: new
 plant/hot: cannot be placed: no worker is eligible
   WORKER  ELIGIBLE  REASON
   w1      no        labels do not match
@@ -173,7 +173,7 @@ def test_diff_hides_passwords_and_reports_state_resets(single, tmp_path):
     result = perun(single, "diff", path)
     assert (result.returncode, result.stdout) == (
         6,
-        "group g: changed\n  pipeline p: changed, will restart on w1\n    a password changed\n",
+        "group g: changed\n  pipeline p: changed, will restart\n    a password changed\n",
     ), result
     spec["pipelines"][0]["source"] = program.replace("window(5)", "window(6)").replace('"127.0.0.1"', '"localhost"')
     path.write_text(json.dumps(spec))

@@ -149,7 +149,7 @@ def test_a_backup_saves_the_state_of_a_deleted_directory(tmp_path, plant):
     assert perun(tmp_path, "backup", "restore", "saved", "--data-dir", "restored").returncode == 0
     shutil.copytree(tmp_path / "restored", plant.site / ".perun/coordinator")
     with RunProcess(tmp_path, "site", env={"PERUN_STATE_WAIT": "1"}) as site:
-        assert "site/.perun/worker is missing" in site.wait_line("Warning") and plant.add_one() == 3
+        assert "restored from a backup" in site.wait_line("State:") and plant.add_one() == 3
 
 
 def crc32c(data):

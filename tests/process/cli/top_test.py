@@ -31,7 +31,7 @@ class Top:
         fcntl.ioctl(self.slave, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
         self.settings = termios.tcgetattr(self.slave)
         self.child = subprocess.Popen(
-            [binary(), "top", "--interval", "0.2", "--server", ",".join(cluster.peer_urls)],
+            [binary(), "top", "-o", "wide", "--interval", "0.2", "--server", ",".join(cluster.peer_urls)],
             stdin=self.slave,
             stdout=self.slave,
             stderr=self.slave,
@@ -132,7 +132,7 @@ def test_wide_layout_shows_all_sections_and_redraws_only_changes(single):
         top.type(" ")
         top.wait_for("FILTERED BY")
     wait_until(
-        lambda: re.search(busy.replace("●", r"\*"), perun(single, "top", "--once").stdout),
+        lambda: re.search(busy.replace("●", r"\*"), perun(single, "top", "--once", "-o", "wide").stdout),
         30,
         "top --once to show rates",
     )

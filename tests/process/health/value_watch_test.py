@@ -42,7 +42,7 @@ def test_only_rules_that_fail_for_every_event_are_reported():
                 rules[c["pipeline"]]: (problem, c["cause"].removeprefix("stream S, line 3: "))
                 for c in found
                 for problem in (NO_KEY[0], TYPO)
-                if c["type"] == "field_mismatch" and problem in c["problem"]
+                if c["type"] in ("field_misspelled", "key_missing") and problem in c["problem"]
             }
 
         event = {"id": 1, "v": "50", "nothing": None, "extra": 1}
