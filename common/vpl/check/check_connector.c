@@ -1,10 +1,12 @@
 /* Checks connector declarations and the parameters of .from, .to and .log, including topics and topic filters. */
+#include <ctype.h>
+
 #include "common/catalog/connector_params.h"
 #include "common/base/clock.h"
 #include "common/base/topic.h"
 #include "common/catalog/connector_type.h"
 #include "common/catalog/nats_syntax.h"
-#include "common/vpl/check/check.h"
+#include "common/vpl/check/check_upstream.h"
 #include "common/vpl/syntax/parser.h"
 
 static bool get_use_param(const void *use, const char *param, struct text *value)
@@ -131,52 +133,6 @@ static bool is_levels_call(const struct checker *c, const struct expr *expr)
 {
     return expr->kind == EXPR_CALL && text_is(expr->name, "levels") && expr->operands.count == 1 &&
            !check_is_function(c, expr->name);
-}
-
-/* Adds the placeholder whose expression starts at `rest`. Sets *length to the bytes consumed, including the "}". */
-static bool push_placeholder(struct checker *c, struct scope *scope, struct text rest, struct position at,
-                             struct sink *sink, size_t *length)
-{
-    struct tokens tokens;
-    *length = lexer_run_placeholder(c->front, rest, at, &tokens);
-    if (*length == 0 || tokens.items[0].kind == TOKEN_BRACE_CLOSE) return report_invalid_template(c, at);
-    struct topic_piece piece = {.expr = parser_run_placeholder(c->front, c->ast, tokens)};
-    if (piece.expr == NULL) return false;
-    if (is_levels_call(c, piece.expr))
-        piece = (struct topic_piece){.expr = piece.expr->operands.items[0], .levels = PROGRAM_LEVELS_OF_SINK};
-    if (piece.expr->kind == EXPR_ARRAY || piece.expr->kind == EXPR_RANGE || piece.expr->kind == EXPR_MAP)
-        report(c->front, E033, at, "insert a string, number or bool", "cannot insert an array or a map into a topic");
-    check_expr(c, scope, piece.expr);
-    PUSH(c->front, &sink->pieces, piece);
-    return true;
-}
-
-/* Splits a topic template into literals and `${expression}` placeholders, and checks the expressions in `scope`.
- * Reports E033 if the template is malformed. */
-static bool check_template(struct checker *c, struct scope *scope, struct text text, struct position at,
-                           struct sink *sink)
-{
-    OWNED(text_builder) literal = {0};
-    bool is_valid = true;
-    if (check_has_placeholder(text, "{") && !check_has_placeholder(text, "${"))
-        report(c->front, W019, at, "write `${x}` to insert the field `x`",
-               "`{...}` in a topic is treated as literal text");
-    for (size_t i = 0; i < text.length && is_valid;) {
-        bool has_next = i + 1 < text.length;
-        if (text.data[i] == '$' && has_next && text.data[i + 1] == '{') {
-            size_t length = 0;
-            push_literal(c, sink, &literal);
-            text_builder_clear(&literal);
-            is_valid =
-                push_placeholder(c, scope, text_slice(text.data + i + 2, text.length - i - 2), at, sink, &length);
-            i += 2 + length;
-        } else {
-            text_append_char(&literal, text.data[i]);
-            i += text.data[i] == '$' && has_next && text.data[i + 1] == '$' ? 2 : 1;
-        }
-    }
-    push_literal(c, sink, &literal);
-    return is_valid;
 }
 
 /* ---- Connectors ---- */
@@ -792,6 +748,156 @@ void check_from(struct checker *c, struct stream_decl *stream)
     if (stream->from.format.type->traits & CODEC_WRAPS) stream->from.typing = PROGRAM_TYPING_NONE;
 }
 
+/* ---- `${key}` ---- */
+
+/* True for a path such as `dev.id` and for `topic(1)`, which can be parsed again. */
+static bool is_plain_source(struct text source)
+{
+    if (text_starts_with(source, "topic(")) return true;
+    for (size_t i = 0; i < source.length; i++) {
+        unsigned char letter = (unsigned char)source.data[i];
+        bool is_first = i == 0 || source.data[i - 1] == '.';
+        if (!isalpha(letter) && letter != '_' && (is_first || (!isdigit(letter) && letter != '.'))) return false;
+    }
+    return source.length > 0 && !text_ends_with(source, ".");
+}
+
+/* Appends a template with one level for each component of the key. Returns false if the events lack a component. */
+static bool append_key_template(struct text_builder *out, const struct attribute_flow *flow, char separator,
+                                bool has_levels)
+{
+    const struct program_attributes *key = &flow->attributes;
+    for (uint32_t i = 0; i < key->labels_count; i++) {
+        struct text source = key->key_field.length > 0 ? key->key_field : flow->holders[i].field;
+        if (source.length == 0 && text_ends_with(flow->holders[i].source, ")")) source = flow->holders[i].source;
+        if (!is_plain_source(source)) return false;
+        if (i > 0) text_append_char(out, separator == 0 ? '_' : separator);
+        text_append_format(out, "${%s%.*s", has_levels ? "levels(" : "", TEXT_ARGS(source));
+        if (key->is_array && key->key_field.length > 0) text_append_format(out, "[%u]", i);
+        text_append_cstr(out, has_levels ? ")}" : "}");
+    }
+    return true;
+}
+
+/* What the operators put into a field `key`. Among merged inputs, the later value wins. */
+enum key_field {
+    KEY_FIELD_NOTHING,
+    KEY_FIELD_UNKNOWN,
+    KEY_FIELD_ARRAY /* The key of an alarm, with several parts. */
+};
+
+static bool has_array_key(const struct stream_decl *stream, const struct op *op)
+{
+    while (op > stream->ops.items && !op_is(op, OP_ID_PARTITION_BY)) op--;
+    return op_is(op, OP_ID_PARTITION_BY) && op->args.count > 0 && op->args.items[0].value->kind == EXPR_ARRAY;
+}
+
+static enum key_field find_key_field(struct checker *c, struct place at)
+{
+    enum key_field found = KEY_FIELD_NOTHING;
+    struct place input;
+    if (!upstream_charge(c, at.depth)) return KEY_FIELD_UNKNOWN;
+    for (uint32_t i = at.op; i-- > 0;) {
+        const struct op *op = &at.stream->ops.items[i];
+        if (op_is(op, OP_ID_ALARM)) return has_array_key(at.stream, op) ? KEY_FIELD_ARRAY : KEY_FIELD_UNKNOWN;
+        if (op_is(op, OP_ID_UNNEST) || op_is(op, OP_ID_PROCESS) ||
+            (op_builds_event(op) && (!op->copies_all_fields || has_arg(&op->args, "key"))))
+            return KEY_FIELD_UNKNOWN;
+    }
+    for (uint32_t i = 0; i < at.stream->steps.count; i++) {
+        enum key_field other = upstream_step(c, at, i, &input) ? find_key_field(c, input) : KEY_FIELD_NOTHING;
+        if (other > found) found = other;
+    }
+    return found;
+}
+
+/* Returns the template that replaces a placeholder for the partition key, or an empty string to keep it. A message can
+ * have its own field `key`, so that name stands for the partition key only if the event is known to lack the field. */
+static struct text expand_key(struct checker *c, const struct stream_state *state, const struct op *to,
+                              const struct topic_piece *piece, struct position at)
+{
+    const struct attribute_flow *flow = &state->attributes;
+    const struct event_shape *shape = state->scope.shape;
+    struct text name = piece->expr->name;
+    enum vpl_kind kind;
+    if (piece->expr->kind != EXPR_NAME || c->front->errors > 0 || map_get(&c->globals, name) != NULL) return TEXT("");
+    bool has_key = flow->attributes.labels_count > 0;
+    bool is_holder = has_key && text_equal(name, flow->attributes.key_field);
+    if (is_holder ? !flow->attributes.is_array : !text_is(name, "key")) return TEXT("");
+    enum key_field field = is_holder ? KEY_FIELD_NOTHING : find_key_field(c, place_before(state->stream, to));
+    if (field == KEY_FIELD_ARRAY)
+        report(c->front, E129, at, "insert its parts, as in `${key[0]}/${key[1]}`",
+               "`${key}` is an array here, because the alarm's key no longer applies");
+    if (field == KEY_FIELD_ARRAY || !has_key || (!is_holder && shape != NULL && shape_get(shape, name, &kind)))
+        return TEXT("");
+    bool is_certain = is_holder || (shape != NULL && (state->is_built || state->scope.roots == NULL));
+    if (!is_certain && field == KEY_FIELD_UNKNOWN) return TEXT("");
+    for (uint32_t i = 0; !is_certain && i < flow->attributes.labels_count; i++)
+        if (text_is(flow->holders[i].source, "key")) return TEXT("");
+    OWNED(text_builder) out = {0};
+    char separator = syntax_of(c, to->sink.connector, &to->args)->separator;
+    bool is_readable = append_key_template(&out, flow, separator, piece->levels != PROGRAM_LEVELS_ONE);
+    if (is_readable && is_certain) return arena_text(&c->front->arena, text_builder_view(&out));
+    report(c->front, E129, at,
+           is_readable ? front_format(c->front, "use `%s`, or qualify a field of the message, as in `${Reading.key}`",
+                                      text_builder_cstr(&out))
+                       : "keep the parts of the key in fields, and insert those",
+           "`${key}` is not the partition key here");
+    return TEXT("");
+}
+
+/* ---- Topic templates ---- */
+
+static bool check_template(struct checker *c, struct stream_state *state, struct text text, struct position at,
+                           struct op *to);
+
+/* Adds the placeholder whose expression starts at `rest`. Sets *length to the bytes consumed, including the "}". */
+static bool push_placeholder(struct checker *c, struct stream_state *state, struct text rest, struct position at,
+                             struct op *to, size_t *length)
+{
+    struct tokens tokens;
+    *length = lexer_run_placeholder(c->front, rest, at, &tokens);
+    if (*length == 0 || tokens.items[0].kind == TOKEN_BRACE_CLOSE) return report_invalid_template(c, at);
+    struct topic_piece piece = {.expr = parser_run_placeholder(c->front, c->ast, tokens)};
+    if (piece.expr == NULL) return false;
+    if (is_levels_call(c, piece.expr))
+        piece = (struct topic_piece){.expr = piece.expr->operands.items[0], .levels = PROGRAM_LEVELS_OF_SINK};
+    if (piece.expr->kind == EXPR_ARRAY || piece.expr->kind == EXPR_RANGE || piece.expr->kind == EXPR_MAP)
+        report(c->front, E033, at, "insert a string, number or bool", "cannot insert an array or a map into a topic");
+    struct text key = expand_key(c, state, to, &piece, at);
+    if (key.length > 0) return check_template(c, state, key, at, to);
+    check_expr(c, &state->scope, piece.expr);
+    PUSH(c->front, &to->sink.pieces, piece);
+    return true;
+}
+
+/* Splits a topic template into literals and `${expression}` placeholders, and checks the expressions.
+ * Reports E033 if the template is malformed. */
+static bool check_template(struct checker *c, struct stream_state *state, struct text text, struct position at,
+                           struct op *to)
+{
+    OWNED(text_builder) literal = {0};
+    bool is_valid = true;
+    if (check_has_placeholder(text, "{") && !check_has_placeholder(text, "${"))
+        report(c->front, W019, at, "write `${x}` to insert the field `x`",
+               "`{...}` in a topic is treated as literal text");
+    for (size_t i = 0; i < text.length && is_valid;) {
+        bool has_next = i + 1 < text.length;
+        if (text.data[i] == '$' && has_next && text.data[i + 1] == '{') {
+            size_t length = 0;
+            push_literal(c, &to->sink, &literal);
+            text_builder_clear(&literal);
+            is_valid = push_placeholder(c, state, text_slice(text.data + i + 2, text.length - i - 2), at, to, &length);
+            i += 2 + length;
+        } else {
+            text_append_char(&literal, text.data[i]);
+            i += text.data[i] == '$' && has_next && text.data[i + 1] == '$' ? 2 : 1;
+        }
+    }
+    push_literal(c, &to->sink, &literal);
+    return is_valid;
+}
+
 /* ---- .to ---- */
 
 static const char *const to_params[] = {"topic", "qos",     "retain", "payload", "path",
@@ -835,7 +941,7 @@ static void check_to_topic(struct checker *c, struct stream_state *state, struct
                            struct position at)
 {
     OWNED(text_builder) sample = {0};
-    if (!check_template(c, &state->scope, topic, at, &op->sink)) return;
+    if (!check_template(c, state, topic, at, op)) return;
     const struct topic_syntax *syntax = syntax_of(c, op->sink.connector, &op->args);
     for (uint32_t i = 0; i < op->sink.pieces.count; i++) {
         struct topic_piece *piece = &op->sink.pieces.items[i];

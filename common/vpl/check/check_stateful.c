@@ -118,7 +118,10 @@ void check_prev(struct checker *c, const struct scope *scope, struct expr *call)
     call->is_given = true;
     c->prev_calls++;
     if (!scope->allows_prev)
-        report(c->front, E053, call->at, NULL, "`%.*s` cannot be used here", TEXT_ARGS(call->name));
+        report(c->front, E053, call->at,
+               front_format(c->front, "compute it in an earlier operator, as in `.emit(*, v: %.*s(x))`",
+                            TEXT_ARGS(call->name)),
+               "`%.*s` cannot be used here", TEXT_ARGS(call->name));
     if (call->operands.count != 2) return;
     struct expr *count = call->operands.items[1];
     if (!check_fold(c, count, &back) || back.kind != CONSTANT_INT || back.integer <= 0)
