@@ -3,6 +3,7 @@
 #pragma once
 
 #include "common/base/options.h"
+#include "common/json/value.h"
 #include "coordinator/backup_archive.h"
 
 struct coordinator_options {
@@ -38,6 +39,8 @@ uint32_t coordinator_stored_members(const char *data_dir);
 bool coordinator_is_awaited(const char *raft_bind, struct text_builder *caller);
 /* Checks the key file and the TLS files in `options`. On error, appends the reason to `why`. */
 MUST_CHECK int coordinator_check_credentials(const struct coordinator_options *options, struct text_builder *why);
+/* Checks a connector's definition as the API does, without a cluster. On error, sets *why. */
+MUST_CHECK int coordinator_check_connector(const struct json *definition, struct text_builder *why);
 /* Runs a coordinator until a signal stops it. Returns the exit status, which is 0 after a graceful shutdown, 1 if
  * startup or the Raft log failed, and 2 for invalid options. */
 int coordinator_main(const struct coordinator_options *options);

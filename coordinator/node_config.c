@@ -14,6 +14,7 @@
 const struct option coordinator_option_table[] = {
 #define X(field, names, kind, fallback, help) OPTION_ROW(struct coordinator_options, field, names, kind, fallback, help)
 #include "coordinator/options.def"
+#include "coordinator/control/state/connector_spec.h"
 #undef X
 };
 const size_t coordinator_option_count = ARRAY_COUNT(coordinator_option_table);
@@ -214,6 +215,11 @@ static int read_tls(struct node_config *config, struct text_builder *why)
                               .client_auth = o->tls_client_auth};
     if (tls.client_auth == NULL && tls.cert != NULL && tls.ca_cert != NULL) tls.client_auth = "required";
     return tls_options_resolve(&config->tls, &tls, why);
+}
+
+int coordinator_check_connector(const struct json *definition, struct text_builder *why)
+{
+    return connector_spec_check(definition, why);
 }
 
 int coordinator_check_credentials(const struct coordinator_options *options, struct text_builder *why)

@@ -168,11 +168,13 @@ static int check_paths(char *const *paths, size_t count, const struct vpl_option
         return EXIT_FAILED;
     }
     bool is_named = programs.count > 1 || strcmp(programs.items[0], paths[0]) != 0;
-    size_t failed = 0;
+    size_t failed = 0, invalid = 0;
     for (size_t i = 0; i < programs.count; i++)
         failed += check(programs.items[i], vpl, brokers, is_json, is_named) != EXIT_OK;
-    if (is_named && !is_json) printf("%zu valid, %zu with errors\n", programs.count - failed, failed);
-    return failed == 0 ? EXIT_OK : EXIT_FAILED;
+    fflush(stdout);
+    for (size_t i = 0; i < count; i++) invalid += known_connectors_check(paths[i]);
+    if (is_named && !is_json) printf("%zu valid, %zu with errors\n", programs.count - failed, failed + invalid);
+    return failed + invalid == 0 ? EXIT_OK : EXIT_FAILED;
 }
 
 /* Returns the number of shards, or more than LIMIT_SHARDS_MAX if they do not fit into `names`. */

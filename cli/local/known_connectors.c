@@ -10,6 +10,7 @@
 #include "cli/core/variables.h"
 #include "common/base/mem.h"
 #include "common/catalog/broker_traits.h"
+#include "coordinator/node.h"
 
 static struct text text_of_value(struct arena *arena, const struct json *value)
 {
@@ -66,15 +67,56 @@ static bool is_folder(const char *path)
     return stat(path, &info) == 0 && S_ISDIR(info.st_mode);
 }
 
-/* Skips the files that cannot define connectors, such as the data of lookup tables. */
+/* Returns false for the files that cannot define connectors, such as the data of lookup tables. */
+static bool read_spec_file(const char *path, struct text_builder *source)
+{
+    OWNED(text_builder) ignored = {0};
+    return file_load(path, INPUT_BYTES_MAX, source, &ignored) == 0 &&
+           strstr(text_builder_cstr(source), "connector_type") != NULL;
+}
+
+struct folder_check {
+    const char *path; /* The current file. */
+    size_t invalid;
+};
+
+static int check_document(void *arg, const struct json *root)
+{
+    struct folder_check *check = arg;
+    const struct json *connectors = json_get(root, "connectors");
+    for (const struct json *item = json_is(connectors, JSON_ARRAY) ? json_first(connectors) : NULL; item != NULL;
+         item = json_next(item)) {
+        OWNED(text_builder) why = {0};
+        if (coordinator_check_connector(item, &why) == 0) continue;
+        fprintf(stderr, "perun: %s: connector %s: %s\n", check->path, json_text_or(item, "name", "without a name"),
+                text_builder_cstr(&why));
+        check->invalid++;
+    }
+    return 0;
+}
+
+size_t known_connectors_check(const char *folder)
+{
+    OWNED(option_list) paths = {0};
+    struct folder_check check = {0};
+    if (!is_folder(folder) || folders_list_specs(folder, &paths) != 0) return 0;
+    for (size_t i = 0; i < paths.count; i++) {
+        OWNED(text_builder) source = {0}, why = {0};
+        check.path = paths.items[i];
+        if (read_spec_file(check.path, &source) &&
+            variables_each_document(text_builder_view(&source), check.path, check_document, &check, &why) != 0)
+            fprintf(stderr, "perun: warning: the connectors are not checked: %s\n", text_builder_cstr(&why));
+    }
+    return check.invalid;
+}
+
 static int load_from_folder(struct known_connectors *known, const char *folder)
 {
     OWNED(option_list) paths = {0};
     int exit_code = folders_list_specs(folder, &paths) == 0 ? EXIT_OK : EXIT_FAILED;
     for (size_t i = 0; i < paths.count && exit_code == EXIT_OK; i++) {
-        OWNED(text_builder) source = {0}, ignored = {0};
-        if (file_load(paths.items[i], INPUT_BYTES_MAX, &source, &ignored) == 0 &&
-            strstr(text_builder_cstr(&source), "connector_type") != NULL)
+        OWNED(text_builder) source = {0};
+        if (read_spec_file(paths.items[i], &source))
             exit_code = add_file(known, paths.items[i], text_builder_view(&source));
     }
     return exit_code;

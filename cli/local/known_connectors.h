@@ -28,6 +28,8 @@ struct known_connectors {
  * EXIT_OK, or prints an error and returns another exit code. The caller frees *out in either case. */
 int known_connectors_load(struct known_connectors *out, const struct known_connectors_options *options,
                           struct vpl_options *vpl);
+/* Prints the connectors of a folder that a cluster would refuse, and returns their number. Ignores other paths. */
+size_t known_connectors_check(const char *folder);
 struct client_options known_connectors_client_options(const struct known_connectors_options *options); /* Borrows. */
 /* Fetches the cluster's connectors and appends them to *out. Returns an exit code. */
 int known_connectors_fetch(struct known_connectors *out, struct client *client);

@@ -181,6 +181,7 @@ static int check_param(const char *type, const struct label *param, struct text_
 {
     const struct connector_rule *rule = connector_rule_find(text_of(type), text_of(param->key));
     const char *problem = rule == NULL ? NULL : connector_reference_problem(rule, text_of(param->value));
+    if (rule != NULL && connector_param_is_masked(text_of(param->value))) return 0; /* Only in connector_spec_check. */
     if (rule != NULL && problem == NULL && connector_rule_allows(rule, text_of(param->value))) return 0;
     text_builder_clear(why);
     if (rule != NULL) {
@@ -207,7 +208,7 @@ static int check_params(const struct connector_spec *spec, struct text_builder *
     struct connector_conflict clash;
     const char *missing = connector_rules_missing(text_of(spec->type), &given);
     int rc = 0;
-    for (uint32_t i = 0; missing == NULL && i < spec->params.count && rc == 0; i++)
+    for (uint32_t i = 0; i < spec->params.count && rc == 0; i++)
         rc = check_param(spec->type, &spec->params.items[i], why);
     if (rc != 0 || (missing == NULL && !connector_rules_conflict(text_of(spec->type), &given, &clash))) return rc;
     text_builder_clear(why);
@@ -219,14 +220,14 @@ static int check_params(const struct connector_spec *spec, struct text_builder *
 }
 
 static int read_body(struct connector_spec *out, const struct json *body, const char *path_name,
-                     const struct connector_spec *stored, struct text_builder *why)
+                     const struct connector_spec *stored, bool keeps_masks, struct text_builder *why)
 {
     if (!json_is(body, JSON_OBJECT)) return refuse(why, ERR_TYPE, "the connector", "must be an object");
     int rc = known_fields_check(body, "name connector_type params description", "", why);
     if (rc == 0) rc = read_name(out, body, path_name, why);
     if (rc == 0) rc = read_type(out, body, why);
     if (rc == 0) rc = read_params(out, body, why);
-    if (rc == 0) rc = unmask(out, stored, why);
+    if (rc == 0 && !keeps_masks) rc = unmask(out, stored, why);
     if (rc == 0) rc = check_params(out, why);
     if (rc == 0) rc = read_text(body, "description", false, why, &out->description);
     if (rc == 0 && out->description != NULL && strlen(out->description) > LIMIT_CONNECTOR_PARAM_BYTES_MAX)
@@ -234,11 +235,19 @@ static int read_body(struct connector_spec *out, const struct json *body, const 
     return rc;
 }
 
+int connector_spec_check(const struct json *body, struct text_builder *why)
+{
+    struct connector_spec spec = {0};
+    int rc = read_body(&spec, body, NULL, NULL, true, why);
+    connector_spec_free(&spec);
+    return rc;
+}
+
 int connector_spec_parse(struct connector_spec *out, const struct json *body, const char *path_name,
                          const struct connector_spec *stored, struct text_builder *why)
 {
     struct connector_spec spec = {0};
-    int rc = read_body(&spec, body, path_name, stored, why);
+    int rc = read_body(&spec, body, path_name, stored, false, why);
     if (rc != 0)
         connector_spec_free(&spec);
     else

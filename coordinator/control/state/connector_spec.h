@@ -19,6 +19,8 @@ struct connector_spec { /* The user-supplied part of a connector. Free it with c
  * connector_validation). */
 MUST_CHECK int connector_spec_parse(struct connector_spec *out, const struct json *body, const char *path_name,
                                     const struct connector_spec *stored, struct text_builder *why);
+/* Like connector_spec_parse, without a cluster. A secret given as "***" is accepted, because it may be stored. */
+MUST_CHECK int connector_spec_check(const struct json *body, struct text_builder *why);
 /* Checks a definition that is used without being saved, and that therefore leaves no audit record. Returns ERR_INVALID
  * with a message in *why if it has an "env:" or "file:" reference that `stored` does not already send to the same
  * destination. `stored` may be NULL. */

@@ -103,6 +103,15 @@ def test_check_reads_the_connectors_of_a_folder(tmp_path):
     for argv in [tmp_path], [tmp_path / "p.vpl", "--connectors", tmp_path]:
         result = perun("check", *argv)
         assert result.stderr == b"" and b"office:out: at least once" in result.stdout, result
+    for wrong, message in [
+        ("hots: b1", b"params.hots is not a parameter of mqtt connectors (did you mean `host`?)"),
+        ("host: b1, port: x", b"params.port must be a port"),
+        ('host: b1, username: u, password: "***"', None),  # As in the output of `perun export`.
+    ]:
+        (tmp_path / "office.yaml").write_text((spec % "office").replace("host: b1", wrong))
+        result = perun("check", tmp_path)
+        assert result.returncode == (1 if message else 0), result
+        assert not message or b"office.yaml: connector office: " + message in result.stderr, result
     (tmp_path / "office.yaml").write_text(spec % "[office")
     result = perun("check", tmp_path)
     assert result.returncode == 1 and b"office.yaml:" in result.stderr, result
