@@ -39,9 +39,9 @@ static const struct option inspect_rows[] = {
         OPTION_ROW(struct read_options, output, "output|o", TEXT, "table", "output format: table or json")};
 static const struct option restore_rows[] = {
     OPTION_ROW(struct read_options, data_dir, "data-dir", TEXT, "./perun-data",
-               "data directory for the new cluster's first coordinator; must be empty or not exist")
-        OPTION_ROW(struct read_options, passphrase_file, "passphrase-file", TEXT, NULL,
-                   "file containing the passphrase of an encrypted backup")};
+               "data directory for the new cluster's first coordinator, or FOLDER/.perun/coordinator for a site; must "
+               "be empty or not exist") OPTION_ROW(struct read_options, passphrase_file, "passphrase-file", TEXT, NULL,
+                                                   "file containing the passphrase of an encrypted backup")};
 
 /* Reads the first line of the file into *out, which the caller frees. Does nothing if `path` is NULL. Prints an error
  * and returns false if the file cannot be read. */
@@ -141,9 +141,12 @@ static void print_restored(const struct json *summary, const char *data_dir)
             "repeated\n"
             "  - without included state, it starts empty\n",
             json_text_or(summary, "created_at", ""), now);
-    printf("restored into %s; start the new cluster with 'perun coordinator --data-dir %s', or the site with 'perun "
-           "run'\n",
-           data_dir, data_dir);
+    printf("restored into %s; start the new cluster with 'perun coordinator --data-dir %s'", data_dir, data_dir);
+    if (text_ends_with(text_of(data_dir), "/coordinator") || text_ends_with(text_of(data_dir), "/coordinator/"))
+        puts(", or the site with 'perun run'");
+    else
+        puts("\n'perun run FOLDER' does not read this directory; for a site, restore with --data-dir "
+             "FOLDER/.perun/coordinator");
 }
 
 /* A restore reads the backup twice, so a pipe is copied to a temporary file. Prints an error and returns NULL on

@@ -34,7 +34,7 @@ static bool is_cluster_field(const char *name)
 {
     static const char *const names[] = {
         "epoch",       "term",        "standby",   "worker_id", "worker_address", "target_worker_id",
-        "incarnation", "coordinator", "transport", "flapping"};
+        "incarnation", "coordinator", "transport", "flapping",  "feed_id"};
     for (size_t i = 0; i < ARRAY_COUNT(names); i++)
         if (strcmp(name, names[i]) == 0) return true;
     return false;
@@ -55,7 +55,7 @@ static void print_value(const struct json *value, int indent, bool is_brief)
         return;
     }
     printf(json_count(value) == 0 ? " -\n" : "\n");
-    if (indent > 8) return; /* API objects are never nested more deeply than this. */
+    if (indent > 16) return; /* API objects are never nested more deeply than this. */
     for (const struct json *field = json_first(value); field != NULL; field = json_next(field)) {
         const char *name = json_is(value, JSON_OBJECT) ? json_key(field) : "-";
         if (is_operator_field(name) || (is_brief && is_cluster_field(name))) continue;
@@ -105,13 +105,15 @@ static void add_event(void *arg, const struct json *e)
 {
     const struct event_list *list = arg;
     struct table *table = list->table;
-    OWNED(text_builder) kind = {0}, reason = {0};
+    OWNED(text_builder) kind = {0}, subject = {0}, reason = {0};
     if (!history_is_shown(e, list->is_brief)) return;
     history_append_kind(&kind, e, list->is_brief);
+    history_append_subject(&subject, e);
     history_append_reason(&reason, e);
     table_cell(table, "%llu", (unsigned long long)json_u64_or(e, "index", 0));
     table_cell(table, "%s", json_text_or(e, "at", ""));
     table_cell(table, "%s", text_builder_cstr(&kind));
+    table_cell(table, "%s", text_builder_cstr(&subject));
     table_cell(table, "%s", reason.length == 0 ? "-" : text_builder_cstr(&reason));
     table_cell(table, "%s", json_text_or(e, "actor", "-"));
 }
@@ -120,7 +122,7 @@ static int print_events(struct client *client, const char *subject, bool is_brie
 {
     OWNED(table) table = {0};
     uint64_t since = 0;
-    table_open(&table, "INDEX|TIME|KIND|REASON|ACTOR");
+    table_open(&table, "INDEX|TIME|KIND|SUBJECT|REASON|ACTOR");
     int exit_code =
         history_each(client, &since, EVENTS_SHOWN, subject, add_event, &(struct event_list){&table, is_brief});
     if (exit_code == EXIT_OK) {

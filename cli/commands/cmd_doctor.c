@@ -564,11 +564,12 @@ static void print_condition(const struct finding *finding)
 {
     const struct json *c = finding->condition, *affected = json_first(json_get(c, "affected"));
     const struct json *owner = affected != NULL ? affected : c;
+    bool is_one = finding->subjects.count <= 1;
     printf("   since  %s", json_text_or(c, "since", ""));
     if (json_bool_or(c, "acknowledgeable", false))
-        printf(", %llu %s%s\n   clear  perun acknowledge %s/%s", (unsigned long long)finding->count,
+        printf(", %llu %s%s\n   clear  perun acknowledge %s%s%s", (unsigned long long)finding->count,
                json_text_or(c, "unit", ""), finding->count == 1 ? "" : "s", json_text_or(owner, "group", ""),
-               json_text_or(owner, "pipeline", ""));
+               is_one ? "/" : "", is_one ? json_text_or(owner, "pipeline", "") : "");
     putchar('\n');
 }
 

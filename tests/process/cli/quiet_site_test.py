@@ -19,12 +19,12 @@ RULES = {
     "door": 'stream Door = Door.from(plant, topic: "doors/+").partition_by(topic(1)).alarm(when: open)',
 }
 WARNED = "config mqtt { port: 1883 }\nstream Beat = timer(1h)\n"
-CLUSTER_TERMS = re.compile(r"epoch|\bterm\b|placement|standby|fail(ed )?over|leader|[+]others", re.I)
+CLUSTER_TERMS = re.compile(r"epoch|\bterm\b|placement|standby|fail(ed )?over|leader|feed_id|[+]others", re.I)
 
 
-def perun(site, *argv):
+def perun(site, *argv, check=True):
     argv = [binary(), *argv, "--server", site.url, "--timeout", "60"]
-    return subprocess.run(argv, capture_output=True, text=True, timeout=90, check=True).stdout
+    return subprocess.run(argv, capture_output=True, text=True, timeout=90, check=check).stdout
 
 
 def conditions(site):
@@ -58,6 +58,8 @@ def check_correct_rules(site, device):
     assert site.api.get("conditions").json["health"] == "healthy" and problems(site) == []
     for view in "doctor", "get pipelines", "get events", "describe site/door", "describe group site", "top --once":
         assert not CLUSTER_TERMS.search(perun(site, *view.split())), view
+    group = perun(site, "describe", "group", "site")
+    assert "type: no_input" in group and re.search(r"pipeline_running +pipeline site/door", group), group
     assert "EPOCH" in perun(site, "get", "pipelines", "-o", "wide")
     assert "+others" not in perun(site, "events", "-o", "json")
 
@@ -100,6 +102,7 @@ def test_correct_rules_and_a_restore_report_no_problem(tmp_path):
             wait_until(lambda: site.api.get("pipeline-groups/site").json["status"] == "running", 60, "the start")
             site.wait_line("continues from the backup")
             assert problems(site) == [] and "+others" not in perun(site, "events")
+            wait_until(lambda: "clear  perun acknowledge site\n" in perun(site, "doctor", check=False), 60, "the fix")
     finally:
         device.loop_stop()
         broker.stop()

@@ -51,7 +51,8 @@ def epochs(api):
 def restored(path, coordinators, *flags, workers=1):
     """Returns a new, unstarted cluster with the backup restored into the data directory of its first coordinator."""
     new = Cluster(coordinators=coordinators, workers=workers, broker=False)
-    perun("backup", "restore", path, "--data-dir", new.coordinators[0].data_dir, *flags)
+    result = perun("backup", "restore", path, "--data-dir", new.coordinators[0].data_dir, *flags)
+    assert "'perun run FOLDER' does not read this directory" in result, result
     return new
 
 
