@@ -193,7 +193,10 @@ static void abandon(struct journal *j)
     struct replication *replication = j->replication;
     record_failure(replication);
     cancel_background_work(j);
-    if (j->file != NULL) j->log_at_ms = 0;
+    if (j->file != NULL) { /* The journal has worked since the last failure. */
+        j->log_at_ms = 0;
+        log_once_reset(EVENT_JOURNAL_FAILED, replication->label);
+    }
     j->is_marked = j->is_marked || (!replication->is_state_synced && mark_incomplete(j));
     set_stalled(replication, !j->is_marked);
     set_file(j, NULL);

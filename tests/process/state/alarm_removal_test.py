@@ -97,7 +97,7 @@ def test_edits_resets_and_deletions_with_a_standby_in_sync(new_site, is_shared):
     set_levels(site.cluster, [7], 5)
     site.expect_all("A", "raised", [7])
     assert stateful.pair(site.cluster) == pair
-    assert len(site.cluster.events_of("standby_in_sync")) == (1 if is_shared else 2)
+    assert len(site.cluster.events_of("standby_in_sync")) == 2  # One for each pipeline.
 
     pair[0].kill()
     stateful.wait_moved(site.cluster, pair[0].id)

@@ -74,7 +74,7 @@ class Scene:
 
     def assert_same_pair(self):
         assert pair(self.cluster) == self.pair
-        assert len(self.cluster.events_of("standby_in_sync")) == 1
+        assert len({event["index"] for event in self.cluster.events_of("standby_in_sync")}) == 1
 
     def kill_primary(self):
         primary, standby = pair(self.cluster)

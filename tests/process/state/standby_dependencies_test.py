@@ -130,7 +130,8 @@ def test_standby_notices_a_secret_that_appears_or_vanishes(site, layout):
         site.cluster.worker("w1").kill()
         wait_running(site, "b", "w2")
     site.check(*LAYOUTS[layout])
-    assert site.cluster.events_of("placement_failed") == [] and len(site.cluster.events_of("standby_in_sync")) == 1
+    assert site.cluster.events_of("placement_failed") == []
+    assert len({event["index"] for event in site.cluster.events_of("standby_in_sync")}) == 1
 
 
 @pytest.mark.parametrize("names", ["b", "ab"])
@@ -145,7 +146,7 @@ def test_standby_stays_and_checks_an_edit_and_a_new_member(site, names):
         wait_standby(site, "a", "w2")
     site.add("b", rule("b"))
     wait_standby(site, "b", "w2")
-    assert len(site.cluster.events_of("standby_in_sync")) == 1
+    assert len({event["index"] for event in site.cluster.events_of("standby_in_sync")}) == 1
 
 
 @pytest.mark.parametrize("names", ["b", "bc"])

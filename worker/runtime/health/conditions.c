@@ -128,7 +128,6 @@ static void log_change(const struct runner *runner, enum condition_type type, st
     } else if (def.severity != SEVERITY_INFO && def.kind == CONDITION_KIND_ONGOING) {
         log_event(EVENT_CONDITION_CLEARED, "pipeline=%s type=%s", log_quote(runner->label), def.name);
         if (type == CONDITION_TABLE_INCOMPLETE) log_once_reset(EVENT_TABLE_REFRESH_FAILED, runner->label);
-        if (type == CONDITION_JOURNAL_FAILED) log_once_reset(EVENT_JOURNAL_FAILED, runner->label);
     }
 }
 
