@@ -103,7 +103,7 @@ struct program_code emit_truth_code(struct emitter *e, const struct expr *condit
 /* Returns the path index if `expr` is a plain field path, otherwise PROGRAM_NONE. */
 uint32_t emit_path_of(struct emitter *e, const struct expr *expr);
 struct program_argument emit_argument(struct emitter *e, const struct expr *expr);
-/* Returns the source of an expression as one line, which the program owns. See expr.from. */
+/* Returns the source of an expression as one line without comments, which the program owns. See expr.from. */
 struct text emit_source_text(struct emitter *e, const struct expr *expr);
 /* Calls of aggregates or prev(), in source order. The operator supplies their results through OP_GIVEN. */
 struct stateful_calls {

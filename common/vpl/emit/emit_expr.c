@@ -398,13 +398,9 @@ struct program_argument emit_argument(struct emitter *e, const struct expr *expr
 struct text emit_source_text(struct emitter *e, const struct expr *expr)
 {
     OWNED(text_builder) line = {0};
-    bool is_indent = false;
-    for (uint32_t i = expr->from; i < expr->to; i++) {
-        char c = e->front->source.data[i];
-        bool is_blank = c == ' ' || c == '\t' || c == '\r' || c == '\n';
-        if (!is_indent || !is_blank) text_append_char(&line, c == '\n' || c == '\r' ? ' ' : c);
-        is_indent = c == '\n' || c == '\r' || (is_indent && is_blank);
-    }
+    OWNED(text_builder) source = {0};
+    text_append(&source, text_slice(e->front->source.data + expr->from, expr->to - expr->from));
+    front_append_as_one_line(&line, text_builder_cstr(&source));
     return emit_text(e, text_builder_view(&line));
 }
 

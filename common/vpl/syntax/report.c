@@ -189,8 +189,7 @@ const char *front_source(struct front *front, uint32_t from, uint32_t to)
     return arena_strndup(&front->arena, front->source.data + from, to - from);
 }
 
-/* Appends VPL code without its comments, and with single spaces between its tokens. */
-static void append_as_one_line(struct text_builder *out, const char *code)
+void front_append_as_one_line(struct text_builder *out, const char *code)
 {
     for (const char *c = code; *c != '\0';) {
         const char *start = c;
@@ -215,8 +214,8 @@ const char *front_corrected(struct front *front, uint32_t from, uint32_t to, con
     uint32_t start = from, end = to;
     while (start > 0 && front->source.data[start - 1] != '\n') start--;
     while (end < front->source.length && front->source.data[end] != '\n') end++;
-    append_as_one_line(&line, front_format(front, "%s%s%s", front_source(front, start, from), replacement,
-                                           front_source(front, to, end)));
+    front_append_as_one_line(&line, front_format(front, "%s%s%s", front_source(front, start, from), replacement,
+                                                 front_source(front, to, end)));
     return front_format(front, "write `%s`", text_builder_cstr(&line));
 }
 

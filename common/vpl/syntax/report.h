@@ -82,6 +82,8 @@ const char *front_line(struct front *front, struct position at, struct position 
 const char *front_corrected(struct front *front, uint32_t from, uint32_t to, const char *replacement);
 /* Returns bytes [from, to) of front->source as a string. */
 const char *front_source(struct front *front, uint32_t from, uint32_t to);
+/* Appends VPL code without its comments, and with single spaces in place of other whitespace. */
+void front_append_as_one_line(struct text_builder *out, const char *code);
 /* Returns the first NEW_ERROR, with its strings in `arena`. The result is zeroed if there is none. */
 struct program_new_error report_first_new_error(struct front *front, struct arena *arena);
 
