@@ -242,12 +242,7 @@ void alarm_plot_write(struct alarm_plot *plot, struct json_writer *w)
     json_field_u64(w, "transitions_omitted", omitted);
 }
 
-/* ---- Creating and freeing ---- */
-static uint32_t series_count(const struct stage *stage)
-{
-    return stage->op->alarm->terms_count + SERIES_WITHOUT_TERMS;
-}
-
+/* ---- Creating ---- */
 struct alarm_plot *alarm_plot_create(struct pipeline *p, struct text stream, struct text key)
 {
     OWNED(work) work = {.stream = WORK_NO_STREAM, .steps_left = UINT64_MAX};
@@ -258,21 +253,9 @@ struct alarm_plot *alarm_plot_create(struct pipeline *p, struct text stream, str
     struct alarm_plot *plot = mem_zalloc(sizeof *plot);
     plot->p = p;
     plot->stage = p->alarms.stages[at];
-    plot->series = mem_zalloc_array(series_count(plot->stage), sizeof *plot->series);
+    plot->series = mem_zalloc_array(plot->stage->op->alarm->terms_count + SERIES_WITHOUT_TERMS, sizeof *plot->series);
     plot->key = key_of(&work, &plot->key_memory,
                        scan_document(key, &parsed) == SCAN_OK ? value_of_scan(&work, &parsed) : value_string(key));
     ((struct alarm_context *)plot->stage->context)->plot = plot;
     return plot;
-}
-
-void alarm_plot_free(struct alarm_plot *plot)
-{
-    if (plot == NULL) return;
-    ((struct alarm_context *)plot->stage->context)->plot = NULL;
-    for (struct series *series = plot->series; series < plot->series + series_count(plot->stage); series++)
-        for (uint32_t i = 0; i < series->names_count; i++) free(series->names[i]);
-    for (uint32_t i = 0; i < TRANSITIONS_MAX; i++) text_builder_free(&plot->transitions[i]);
-    bytes_buffer_free(&plot->key_memory);
-    free(plot->series);
-    free(plot);
 }
