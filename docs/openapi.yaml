@@ -2062,7 +2062,8 @@ schemas:
       values: >-
         For the operator role, the inputs of the expression and the operands of its comparisons, by their source text.
         They are those of the latest test whose result was known, not those of the raise. An alarm shows up to 32 values,
-        and no constant strings. A duration is a string such as `"90s"`.
+        but no constant strings and none that could contain the password of a connector. A value above 500 bytes appears as
+        `"(too large to show)"`. A duration is a string such as `"90s"`.
   AlarmPage:
     properties:
       alarms: {items: Alarm}

@@ -37,14 +37,19 @@ uint32_t cell_view_limit_rows(struct cell_view *view)
     return count;
 }
 
-void cell_view_put_value(struct json_writer *w, struct value value)
+void cell_view_put_short_value(struct json_writer *w, struct value value, size_t bytes_max)
 {
     OWNED(text_builder) json = {0};
-    struct value_text_limits limits = {.depth = VALUE_DEPTH_MAX, .length = VALUE_BYTES_MAX};
-    if (value_append_json(&json, value, limits) && json.length <= VALUE_BYTES_MAX)
+    struct value_text_limits limits = {.depth = VALUE_DEPTH_MAX, .length = bytes_max};
+    if (value_append_json(&json, value, limits) && json.length <= bytes_max)
         inspect_put_json(w, text_builder_view(&json));
     else
         json_put_cstr(w, CELL_VIEW_TOO_LARGE);
+}
+
+void cell_view_put_value(struct json_writer *w, struct value value)
+{
+    cell_view_put_short_value(w, value, VALUE_BYTES_MAX);
 }
 
 void cell_view_value(const struct cell_view *view, const char *name, struct value value)

@@ -19,6 +19,7 @@ bool cell_view_begin_row(struct cell_view *view);
 /* Returns the number of the cell's own rows to visit, and counts the others. */
 uint32_t cell_view_limit_rows(struct cell_view *view);
 void cell_view_put_value(struct json_writer *w, struct value value); /* Writes a placeholder for a large value. */
+void cell_view_put_short_value(struct json_writer *w, struct value value, size_t bytes_max);
 void cell_view_value(const struct cell_view *view, const char *name, struct value value);
 void cell_view_time(const struct cell_view *view, const char *name, int64_t ms); /* Writes null for STORE_NEVER. */
 /* Writes the field "values". If `event` is NULL, it is a placeholder. */

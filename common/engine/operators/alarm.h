@@ -73,7 +73,7 @@ struct alarm_context { /* The context of the stage. */
     alarms_change_fn on_change; /* May be NULL. */
     void *observer;
     struct alarm_plot *plot; /* NULL except in a replay. */
-    struct vm_held terms[PROGRAM_ALARM_TERMS_MAX]; /* The result of alarm_terms_read(). */
+    struct vm_held terms[PROGRAM_ALARM_TERMS_MAX]; /* Scratch space, and the result of alarm_terms_read(). */
     struct blind_keys blind;
     /* The held parts during a test. `fresh` has only the values of the current event. */
     struct vm_held *held, *fresh;
@@ -136,7 +136,7 @@ void alarm_terms_evaluate(struct pipeline *p, const struct stage *stage, const s
 /* Evaluates the terms with the stored event and the rows of the latest test. All are null if no event is stored. The
  * result is valid until the next call. */
 const struct vm_held *alarm_terms_read(struct pipeline *p, struct stage *stage, struct cell *cell);
-/* Returns false for a constant that could be a password. */
+/* Returns false for a value that could contain a password. */
 bool alarm_term_is_shown(const struct program_alarm_term *term, struct value value);
 /* Writes a JSON object with the terms in the bit set `selected`, except for literals. */
 void alarm_terms_write(const struct program_alarm *alarm, uint32_t selected, const struct vm_held *values,

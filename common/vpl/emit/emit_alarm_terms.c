@@ -11,7 +11,24 @@ struct terms {
     struct program_alarm_term items[PROGRAM_ALARM_TERMS_MAX];
     uint32_t count;
     uint32_t used; /* The terms of the current parameter, as a bit set. */
+    bool has_secret_globals; /* A connector has a computed parameter, so a global could hold its password. */
 };
+
+/* ---- Collecting terms ---- */
+static bool find_global(void *found, struct expr *expr)
+{
+    *(bool *)found |= (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_GLOBAL) ||
+                      (expr->kind == EXPR_CALL && expr->builtin == BUILTIN_COUNT);
+    return true;
+}
+
+static bool has_computed_connector(const struct ast *ast)
+{
+    for (uint32_t c = 0; c < ast->connectors.count; c++)
+        for (uint32_t i = 0; i < ast->connectors.items[c]->params.count; i++)
+            if (ast->connectors.items[c]->params.items[i].value->kind != EXPR_LITERAL) return true;
+    return false;
+}
 
 /* Returns the term with this text, or else a new one that has no code yet. Returns NULL if there are too many. Each
  * axis has its own literals. */
@@ -23,7 +40,8 @@ static struct program_alarm_term *find_or_add(struct terms *terms, struct text t
         i++;
     if (i == PROGRAM_ALARM_TERMS_MAX) return NULL;
     if (i == terms->count)
-        terms->items[terms->count++] = (struct program_alarm_term){.text = text, .axis = i, .slot = PROGRAM_NONE};
+        terms->items[terms->count++] =
+            (struct program_alarm_term){.text = text, .axis = i, .slot = PROGRAM_NONE, .held = PROGRAM_NONE};
     terms->used |= 1u << i;
     return &terms->items[i];
 }
@@ -36,6 +54,8 @@ static struct program_alarm_term *add_expr(struct terms *terms, struct expr *exp
         term->path = emit_path_of(terms->e, expr);
         term->code = emit_expr_code(terms->e, expr);
         term->is_constant = expr_is_constant(expr);
+        term->may_be_secret = term->is_constant;
+        if (terms->has_secret_globals) expr_visit(expr, find_global, &term->may_be_secret);
         term->is_literal = expr->kind == EXPR_LITERAL;
         term->is_given = expr->kind == EXPR_CALL && expr->is_given;
     }
@@ -124,36 +144,94 @@ static bool collect(void *self, struct expr *expr)
     return false;
 }
 
-static bool forget_held(void *self UNUSED, struct expr *expr)
+/* ---- Held parts ---- */
+struct part {
+    struct expr *expr;
+    uint32_t index;
+};
+struct parts {
+    struct emitter *e;
+    const struct program_alarm *alarm;
+    LIST_OF(struct part) list;
+};
+
+/* Moves the marks of emit_alarm_tests() to the list, because the terms also use expr.held. */
+static bool take_part(void *self, struct expr *expr)
+{
+    struct parts *parts = self;
+    if (expr->held > 0 && expr->held <= 64 && !parts->alarm->held[expr->held - 1].is_retested)
+        PUSH(parts->e->front, &parts->list, ((struct part){expr, expr->held - 1}));
+    expr->held = 0;
+    return true;
+}
+
+static bool find_computation(void *found, struct expr *expr)
+{
+    *(bool *)found |= expr->kind != EXPR_NAME && expr->kind != EXPR_ACCESS && expr->kind != EXPR_LITERAL;
+    return true;
+}
+
+/* Finds the terms that only read a value. Storing a computed one would run code that the test may have skipped. */
+static bool find_plain_terms(void *found, struct expr *expr)
+{
+    bool is_computed = false;
+    if (expr->held == 0 || expr->kind == EXPR_LITERAL) return true;
+    if (!expr->is_given) expr_visit(expr, find_computation, &is_computed);
+    if (!is_computed) *(uint32_t *)found |= 1u << (expr->held - 1);
+    return true;
+}
+
+static bool forget_term(void *self UNUSED, struct expr *expr)
 {
     expr->held = 0;
     return true;
 }
 
-/* Selects the terms that the stored event cannot reproduce. Several held parts can come from different events. */
+static bool has_several_parts(const struct program_alarm *alarm)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; alarm->is_retested && i < alarm->held_count; i++) count += !alarm->held[i].is_retested;
+    return count > 1;
+}
+
+/* ---- The alarm ---- */
+static void add_condition(struct terms *terms, const struct program_alarm *alarm, struct expr *condition)
+{
+    struct parts parts = {terms->e, alarm, {0}};
+    expr_visit(condition, take_part, &parts);
+    expr_visit(condition, collect, terms);
+    for (uint32_t p = 0; has_several_parts(alarm) && p < parts.list.count; p++) {
+        struct part part = parts.list.items[p];
+        uint32_t plain = 0;
+        if (part.expr->held > 0) terms->items[part.expr->held - 1].held = part.index;
+        expr_visit(part.expr, find_plain_terms, &plain);
+        for (uint32_t i = 0; i < terms->count; i++) terms->items[i].parts |= (uint64_t)(plain >> i & 1) << part.index;
+    }
+    expr_visit(condition, forget_term, NULL);
+}
+
+/* Selects the terms that the stored event cannot reproduce. */
 static void assign_slots(struct terms *terms, struct program_alarm *alarm)
 {
-    uint32_t event_parts = 0;
-    for (uint32_t i = 0; alarm->is_retested && i < alarm->held_count; i++) event_parts += !alarm->held[i].is_retested;
-    for (struct program_alarm_term *term = terms->items; term < terms->items + terms->count; term++)
-        if (term->is_given || (event_parts > 1 && term->path != PROGRAM_NONE)) term->slot = alarm->slots_count++;
+    for (struct program_alarm_term *term = terms->items; term < terms->items + terms->count; term++) {
+        bool is_plain = !term->is_constant && (term->parts != 0 || term->path != PROGRAM_NONE);
+        if (term->is_given || (is_plain && term->held == PROGRAM_NONE && has_several_parts(alarm)))
+            term->slot = alarm->slots_count++;
+    }
 }
 
 void emit_alarm_terms(struct emitter *e, const struct op *op, struct program_alarm *out)
 {
     const struct alarm_decl *decl = &op->alarm;
-    struct terms terms = {.e = e};
+    struct terms terms = {.e = e, .has_secret_globals = has_computed_connector(e->ast)};
     LIST_OF(struct program_alarm_condition) conditions = {0};
     for (const struct arg *arg = op->args.items; arg < op->args.items + op->args.count; arg++) {
         struct expr *value = arg->value;
         struct text name = arg->name.text;
         if (text_is(name, "labels") || text_is(name, "repeat") || text_is(name, "expect")) continue;
         terms.used = 0;
-        if (value == decl->when || value == decl->clear || value == decl->raise_delay || value == decl->clear_delay) {
-            expr_visit(value, forget_held, NULL);
-            expr_visit(value, collect, &terms);
-            expr_visit(value, forget_held, NULL);
-        }
+        if (value == decl->when || value == decl->clear || value == decl->raise_delay || value == decl->clear_delay)
+            add_condition(&terms, out, value);
         PUSH(e->front, &conditions,
              ((struct program_alarm_condition){emit_text(e, name), emit_source_text(e, value), terms.used}));
     }

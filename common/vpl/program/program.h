@@ -579,8 +579,12 @@ struct program_alarm_term { /* A value that explains an alarm, such as a field o
     uint32_t path; /* The path index if `code` only reads a field, otherwise PROGRAM_NONE. */
     uint32_t axis; /* Terms that are compared with each other have the same number. */
     uint32_t slot; /* Numbers the terms that each key stores. PROGRAM_NONE for the others. */
+    /* These two are set only if several held parts read the event, so that they can come from different events. */
+    uint32_t held; /* The held part that is this term, or PROGRAM_NONE. */
+    uint64_t parts; /* The held parts that contain it, as a bit set. Empty for a computed term. */
     bool is_given; /* A call of prev() or latest(). */
     bool is_constant, is_literal;
+    bool may_be_secret; /* A string, array or map could contain the password of a connector. */
 };
 struct program_alarm_condition { /* A parameter that decides the transitions, such as `when` or `absent`. */
     struct text name, text;

@@ -13,11 +13,17 @@ FORMS = """\
 const SLACK = 2
 const TOKEN = "hunter2"
 table Limits = csv("limits.csv")
+connector unused = mqtt(host: "localhost", username: "u", password: TOKEN)
 fn is_noisy():
     noise.db > 90
 stream In = M.from(mq, topic: "forms").partition_by(id)
-stream Nested = In.partition_by(id).alarm(when: motor.amps / 2 > SLACK and token != TOKEN, clear: -1 > rpm[0]).to(mq, topic: "o")
+stream Nested = In.partition_by(id).alarm(when: motor.amps / 2 > SLACK # A comment.
+    and token != TOKEN and token + TOKEN != "", clear: -1 > rpm[0]).to(mq, topic: "o")
 stream Row = In.lookup(Limits, id).partition_by(id).alarm(when: t > Limits.top and door == "open").to(mq, topic: "o")
+stream Parts = In.lookup(Limits, id).partition_by(id)
+    .alarm(when: a + b > Limits.top and (c ?? 0) < Limits.top and rpm[0] > 1 and door == "open").to(mq, topic: "o")
+stream Long = In.partition_by(id).alarm(when: len(note) > 1).to(mq, topic: "o")
+stream Rise = In.lookup(Limits, id).partition_by(id).alarm(when: p - prev(p) > 5 and noise.db > Limits.top).to(mq, topic: "o")
 stream Jump = In.partition_by(id).alarm(when: abs(p - prev(p)) > 5).select(p).to(mq, topic: "o").to(mq, topic: "o2")
 stream Mean = In.where(v > 0).partition_by(id).window(2).aggregate(mean: avg(v)).alarm(when: mean > 1).to(mq, topic: "o")
 stream Noisy = In.partition_by(id).alarm(when: is_noisy(), labels: {severity: "minor"}).to(mq, topic: "o")
@@ -29,8 +35,8 @@ stream Quiet = In.where(v > 0).partition_by(id).alarm(absent: 10ms).to(mq, topic
 """
 MESSAGES = [
     {"motor": {"amps": 9}, "token": "Secret4711", "rpm": [700]},
-    {"t": 81},
-    {"door": "open"},
+    {"t": 81, "a": 50, "b": 40, "c": 500, "note": "n" * 600},
+    {"door": "open", "a": 1},
     {"p": 10},
     {"p": 17},
     {"z": "forms", "wait": 0},
@@ -44,6 +50,20 @@ VALUES = {
         "clear": {"rpm[0]": 700},
     },
     "Row": {"when": {"t": 81, "Limits.top": 80, "door": "open"}},
+    "Parts": {
+        "when": {
+            "a": 50,
+            "b": 40,
+            "a + b": 90,
+            "c": None,
+            "(c ?? 0)": 0,
+            "rpm[0]": 700,
+            "door": "open",
+            "Limits.top": 80,
+        }
+    },
+    "Long": {"when": {"note": "(too large to show)", "len(note)": 600}},
+    "Rise": {"when": {"p": 17, "prev(p)": 10, "p - prev(p)": 7, "noise.db": 95, "Limits.top": 80}},
     "Jump": {"when": {"p": 17, "prev(p)": 10, "abs(p - prev(p))": 7}},
     "Mean": {"when": {"mean": 1.5}},
     "Noisy": {"when": {"noise.db": 95, "is_noisy()": True}},
@@ -98,7 +118,8 @@ def test_operators_see_the_values_of_each_condition(cluster):
     for alarm, conditions in VALUES.items():
         raised = replay(cluster, "forms", alarm, "a")["transitions"][-1]
         assert raised["values"] == {name: value for values in conditions.values() for name, value in values.items()}
-    assert b"hunter2" not in cluster.api().get("alarms").body
+    listing = cluster.api().get("alarms").body
+    assert b"hunter2" not in listing and b"> SLACK and token != TOKEN" in listing
 
     viewer = Api(cluster.api().url, "viewer")
     [jump] = viewer.get("alarms?alarm=Jump").json["alarms"]
