@@ -119,8 +119,9 @@ static int keep_tracing(struct pipeline_slot *slot, struct text filter, uint64_t
         atomic_store_explicit(&runner->shared.traced_until_ms, until_ms, memory_order_relaxed);
         runner_post(runner, trace_delivery_poll);
     }
-    int rc = is_new ? tracer_start(runner, trace->selection) : 0;
-    if (rc != 0) remove_trace(&slot->traces);
+    /* The data thread may have freed the tracer of an old trace just before its expiry was extended. */
+    int rc = trace_selection_is_shared(trace->selection) ? 0 : tracer_start(runner, trace->selection);
+    if (rc != 0 && is_new) remove_trace(&slot->traces);
     return rc;
 }
 

@@ -69,6 +69,10 @@ void trace_selection_release(struct trace_selection *selection)
     free(selection->filter);
     free(selection);
 }
+bool trace_selection_is_shared(const struct trace_selection *selection)
+{
+    return atomic_load(&selection->references) > 1;
+}
 
 /* Converts "plant/+/#" to "plant.*.>". A filter in the syntax of NATS is unchanged. */
 static void append_subject(struct text_builder *out, struct text filter)

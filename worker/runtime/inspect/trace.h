@@ -18,6 +18,7 @@ struct trace_selection {
 };
 struct trace_selection *trace_selection_new(uint64_t id, struct text filter); /* The caller has the only reference. */
 void trace_selection_release(struct trace_selection *selection);
+bool trace_selection_is_shared(const struct trace_selection *selection); /* True while it has a tracer. */
 
 /* Starts a tracer. The data thread sends REPORT_TRACED until the selection expires. Returns ERR_INVALID if a global of
  * the program has no value. Control loop only. */
