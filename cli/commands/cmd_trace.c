@@ -311,8 +311,9 @@ static void print_summary(const struct trace *trace, bool is_running)
     OWNED(text_builder) outcomes = {0};
     const struct trace_summary *summary = &trace->summary;
     trace_summary_append_outcomes(summary, &outcomes);
-    printf("%" PRIu64 " inputs in %" PRIu64 " s, %" PRIu64 " shown%s\n", summary->inputs,
-           (clock_monotonic_ms() - trace->start_ms + 500) / 1000, trace->shown, text_builder_cstr(&outcomes));
+    printf("%" PRIu64 " input%s in %" PRIu64 " s, %" PRIu64 " shown%s\n", summary->inputs,
+           summary->inputs == 1 ? "" : "s", (clock_monotonic_ms() - trace->start_ms + 500) / 1000, trace->shown,
+           text_builder_cstr(&outcomes));
     if (summary->inputs == 0 && is_running && trace->options->topic != NULL)
         puts("no input matched --topic; it must match the whole topic, so end it with /# to include lower levels");
     else if (summary->inputs == 0 && is_running)
@@ -323,7 +324,8 @@ static void print_summary(const struct trace *trace, bool is_running)
                trace->options->line);
     trace_summary_each_reason(summary, print_sanitized);
     if (summary->explained < summary->inputs && summary->reasons.count > 0)
-        printf("the reasons are based on a sample of %" PRIu64 " inputs\n", summary->explained);
+        printf("the reasons are based on a sample of %" PRIu64 " input%s\n", summary->explained,
+               summary->explained == 1 ? "" : "s");
     print_range_notice(trace, stdout);
     if (trace->has_gap)
         puts("a worker or coordinator stopped responding, so some inputs may be missing from this trace");

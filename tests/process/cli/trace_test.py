@@ -401,8 +401,9 @@ def test_topic_filters_find_rare_devices_in_a_shared_feed_and_in_shards():
                 source.client.publish(topic, json.dumps({"id": n, "temperature": -n}), qos=1).wait_for_publish(10)
             for trace, topic, inputs in (rare, "in/rare", 3), (other, "in/other", 1), (shards, "in/rare", 3):
                 assert all(topic in trace.line_with(" in/") for _ in range(inputs))
-                summary = next(line for line in trace.end() if " inputs in " in line)
-                assert re.fullmatch(rf"{inputs} inputs in \d+ s, {inputs} shown: {inputs} filtered", summary)
+                summary = next(line for line in trace.end() if " shown: " in line)
+                noun = "input" if inputs == 1 else "inputs"
+                assert re.fullmatch(rf"{inputs} {noun} in \d+ s, {inputs} shown: {inputs} filtered", summary)
             counted = 0  # A busy filter is sampled, but its inputs are counted exactly.
             while counted < 2004:
                 counted += wide.events("reasons", 1)[0]["inputs"]
