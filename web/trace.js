@@ -113,8 +113,9 @@ export function mount(root, [group, name], onReasons) {
       .filter(t => (!outcomeFilter || t.outcome === outcomeFilter) && (!lineFilter || isAt(t)))
       .slice(0, SHOWN_MAX);
     const waiting = `Waiting for the first input ${topic ? `on ${topic} ` : ''}…`,
+      hint = /^$|#$/.test(topic) ? '' : ' To include lower levels, end the filter with /#.',
       [problem] = problems.values(),
-      empty = problem || (shown.length ? '' : drawn.length ? 'No recent inputs match the filter.' : waiting);
+      empty = problem || (shown.length ? '' : drawn.length ? 'No recent inputs match the filter.' : waiting + hint);
     render(
       rows,
       html`${empty ? html`<li data-key="none"><span class="empty">${empty}</span></li>` : ''}${shown.map(row)}`,
@@ -158,7 +159,7 @@ export function mount(root, [group, name], onReasons) {
   };
   // The worker applies the topic filter before it samples. Any replica may receive the topic, so all are traced.
   const start = () => {
-    topic = field.value;
+    topic = field.value.trim();
     stopFollowing?.();
     [list.length, drawn, serial, all, outcomes, outcomeFilter, isPaused] = [0, [], 0, 0, {}, '', false];
     rules.clear();
@@ -170,7 +171,7 @@ export function mount(root, [group, name], onReasons) {
     stopFollowing = follow(`/pipelines/${path}`, on, scheduleUpdate);
     scheduleUpdate();
   };
-  field.onchange = () => field.value !== topic && start();
+  field.onchange = () => field.value.trim() !== topic && start();
   field.oninput = () => !field.value && field.onchange();
   root.onclick = e => {
     const button = e.target.closest('button');

@@ -184,7 +184,8 @@ def test_results_table_handles_mixed_streams_and_any_value(site, page, publish):
     deploy(
         site,
         p="""stream Raw = R.from(mq, topic: "in").to(mq, topic: "raw")
-        stream Wide = W.from(mq, topic: "wide").partition_by(id).emit(id, n).to(mq, topic: "out")""",
+        stream Wide = W.from(mq, topic: "wide").partition_by(id).window(1).aggregate(id: last(id), n: last(n))
+            .to(mq, topic: "out")""",
     )
     page.run("location.hash = '#/p/g/p'")
     page.wait_text("Waiting for the next output", "#results")
@@ -192,19 +193,22 @@ def test_results_table_handles_mixed_streams_and_any_value(site, page, publish):
     page.wait_text("1 output", "#seen")
     publish("wide", {"id": "k0", "n": 0})
     page.wait_text("2 outputs", "#seen")
+    publish("wide", {"id": "k0", "n": 0.25})
+    page.wait_text("3 outputs", "#seen")
     assert page.run(OUTPUT_TABLE) == [
         ["Stream", "id", "motor.rpm", "tags", "gone", "note", "n", "Sent to"],
-        ["Wide", "k0", "", "", "", "", "0", "out"],
+        ["Wide", "k0", "", "", "", "", "0.25", "out"],
+        ["Wide", "k0", "", "", "", "", "0.00", "out"],
         ["Raw", str(2**63 - 1), "0.3", '[1,"a"]', "null", "x" * 200, "", "raw"],
     ]
     page.review("mixed")
     publish("in", {f"f{n}": n for n in range(40)})
     page.wait_text("The JSON view shows 22 more fields", "#outputs")
     page.click("#views [value=JSON]")
-    assert json.loads(page.texts("#outputs code")[2])["note"] == "x" * 999
+    assert json.loads(page.texts("#outputs code")[3])["note"] == "x" * 999
 
     page.fill("#stream", "Wide")
-    wait_until(lambda: page.text("#seen") == "1 output", 60, "the outputs of one stream")
+    wait_until(lambda: page.text("#seen") == "2 outputs", 60, "the outputs of one stream")
     for n in range(1, 12):
         publish("wide", {"id": f"k{n}", "n": n + 0.5})
     page.wait_text("Showing 8 of 12 series", "#plot-note")
@@ -221,7 +225,7 @@ def test_topic_filter_finds_a_device_on_another_shard(site, page, publish):
     page.wait_text("Waiting for the first input …", "#trace")
     page.fill("#topic-filter", "in/b#")
     page.wait_text("each wildcard must be a whole level", "#trace")
-    page.fill("#topic-filter", "+/b/#")
+    page.fill("#topic-filter", " +/b/# ")
     page.wait_text("Waiting for the first input on +/b/#", "#trace")
     wait_until(
         lambda: [publish(f"in/{d}/t", {"v": 0}) for d in "ab"] and "in/b/t" in page.text("#trace"), 60, "b", every=0.2
