@@ -23,16 +23,20 @@ function subjects(list) {
   }`;
 }
 
-// Renders conditions with the same problem, using the cause and fix of the first.
+// Renders conditions with the same problem, using the cause and fix of the first. Information starts collapsed.
 function problem(list, pipeline) {
   const [c] = list,
     total = list.reduce((sum, each) => sum + each.count, 0),
     [since] = list.map(each => each.since).sort();
   const detail = (label, text) => (text ? html`<dt>${label}</dt><dd>${withCode(text)}</dd>` : '');
   const cause = list.some(each => each.cause !== c.cause) && c.cause ? `${subjectOf(c)}: ${c.cause}` : c.cause;
-  return html`<p><b>${capitalized(c.problem)}</b>${pipeline ? '' : subjects(list)}
-      <span class="why">${total && c.unit ? `${plural(total, c.unit)}, ` : ''}began ${ago(since)} ago</span></p>
-    <dl>${detail('Cause', cause)}${detail('Impact', pipeline && c.impact)}${detail(c.severity === 'info' ? 'Advice' : 'Fix', c.fix)}</dl>`;
+  const head = html`<b>${capitalized(c.problem)}</b>${pipeline ? '' : subjects(list)}
+      <span class="why">${total && c.unit ? `${plural(total, c.unit)}, ` : ''}began ${ago(since)} ago</span>`;
+  const body = label =>
+    html`<dl>${detail('Cause', cause)}${detail('Impact', pipeline && c.impact)}${detail(label, c.fix)}</dl>`;
+  return c.severity === 'info' && pipeline
+    ? html`<details><summary>${head}</summary>${body('Advice')}</details>`
+    : html`<p>${head}</p>${body(c.severity === 'info' ? 'Advice' : 'Fix')}`;
 }
 
 // Renders conditions of one type as one row.

@@ -218,6 +218,16 @@ def test_one_machine_shows_no_cluster_details(site, page, publish):
         "cluster": "1 coordinator and 1 worker are up",
     }
     assert {screen: cluster_words(screen, text) for screen, text in screens.items()} == dict.fromkeys(screens, [])
+    show(page, "p/g/p")
+    assert "Advice" not in page.wait_text("no valid event", ".conditions .info")
+    page.click(".conditions summary")
+    page.wait_text("Advice", ".conditions .info")
+
+    site.workers[0].process.terminate()
+    site.workers[0].start()
+    show(page, "events")
+    wait_until(lambda: page.texts(".story b")[:2] == ["w1 recovered", "w1 was stopped"], 60, "an orderly restart")
+    show(page, "cluster")
 
     # A second worker makes it a cluster, even while that worker is down.
     with contextlib.closing(ScriptedWorker(site.coordinators[0], "w2")) as second:
