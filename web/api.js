@@ -8,7 +8,7 @@ export const currentCoordinator = () => baseUrls[0];
 export const addCoordinators = urls => {
   for (const u of urls) if (!baseUrls.includes(u)) baseUrls.push(u);
 };
-export const nextCoordinator = () => baseUrls.push(baseUrls.shift());
+const nextCoordinator = () => baseUrls.push(baseUrls.shift());
 // The API key is stored in sessionStorage instead of a cookie, so other pages cannot use it. Header values are byte
 // strings, so the key is encoded as UTF-8 to match the CLI.
 const apiKey = () => String.fromCharCode(...new TextEncoder().encode(sessionStorage.getItem('perun key') || ''));

@@ -1,5 +1,5 @@
 // Cluster screen. Lists the coordinators and workers, and shows how many coordinator failures the cluster can tolerate.
-import { html, icon, render, table, ago, count, plural, unseen } from './dom.js';
+import { html, icon, render, table, ago, count, plural, unseen, link } from './dom.js';
 import { isOneMachine, isWorkerDown, state, watch } from './store.js';
 import { countUnreachable, faultTolerance, memberStatus, versions, whyStale } from './overview.js';
 
@@ -52,7 +52,7 @@ function worker(w) {
   const [mark, label] = WORKER[w.status] || ['wait', w.status],
     isDown = isWorkerDown(w);
   return html`<tr class="row" data-key="w${w.id}"><td>${icon(mark)}</td>
-    <td><a href="#/pipelines/${encodeURIComponent(`worker:${w.id}`)}"><b>${w.id}</b></a>
+    <td><a href="${link('pipelines', `worker:${w.id}`)}"><b>${w.id}</b></a>
     <small>${w.address}</small></td><td>${label}${isDown ? ` (${ago(w.status_since)})` : ''}</td>
     <td>${count(w.pipelines_running)}${w.pipelines_running > w.capacity_used ? '' : ` of ${count(w.max_pipelines)}`} pipelines</td>
     <td>${w.version || 'unknown'}</td><td class="why">${

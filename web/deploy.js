@@ -1,6 +1,6 @@
 // Deploy screen. A program editor that shows diagnostics, a diff, test results and the planned placement before
 // deploying.
-import { html, icon, render, plural, link, $ } from './dom.js';
+import { html, icon, render, plural, link, segments, $ } from './dom.js';
 import { get, send } from './api.js';
 import { baseOf, isOneMachine, refresh, workersInGroup, state } from './store.js';
 import { changes, details, describeEffect, describeLosses, placementsOf, describeUnaffected, describeChange } from './changes.js';
@@ -211,7 +211,7 @@ export function mount(root, [group = '', name = '']) {
   render(
     root,
     html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / ${
-      group ? html`<a href="#/g/${encodeURIComponent(group)}">${group}</a>` : 'new'
+      group ? html`<a href="${link('g', group)}">${group}</a>` : 'new'
     }</p>
     <div class="titled"><h1>${name ? `Edit ${name}` : 'New pipeline'}</h1><span class="end" id="go"></span></div>
     <div class="two"><section class="panel"><header>${names}</header>
@@ -226,7 +226,7 @@ export function mount(root, [group = '', name = '']) {
   );
   const source = $('#source'),
     value = id => $(id).value.trim(),
-    path = () => `/pipeline-groups/${encodeURIComponent(value('#group'))}`;
+    path = () => `/pipeline-groups/${segments(value('#group'))}`;
   const isMounted = () => root.contains(source); // A response may arrive after the user has left this screen.
 
   // ---- Rendering ----

@@ -1,5 +1,5 @@
 // Group screen. Shows the version history of a pipeline group, compares versions and offers rollback.
-import { html, icon, render, ago, link, $ } from './dom.js';
+import { html, icon, render, ago, link, segments, $ } from './dom.js';
 import { isStale, workersInGroup, state, watch, worstFirst, STATE_LABELS } from './store.js';
 import { get, send } from './api.js';
 import { confirm, groupButtons } from './actions.js';
@@ -13,7 +13,7 @@ const MARK = { active: 'run', rolled_back: 'fail' };
 export const title = ([group]) => group;
 
 export function mount(root, [group]) {
-  const path = `/pipeline-groups/${encodeURIComponent(group)}`,
+  const path = `/pipeline-groups/${segments(group)}`,
     specs = new Map();
   let history = null,
     from = 0,
@@ -75,7 +75,7 @@ export function mount(root, [group]) {
       <p class="facts">${truncatedList(
         pipelines,
         p =>
-          html`<a href="#/p/${encodeURIComponent(group)}/${encodeURIComponent(p.name)}">${icon(
+          html`<a href="${link('p', group, p.name)}">${icon(
             p.state,
             STATE_LABELS[p.state],
           )} ${p.name}</a>`,

@@ -1,5 +1,5 @@
 // Entry point of the dashboard: routing, navigation, connection status, search and the API key prompt.
-import { $, html, icon, render, ago, now } from './dom.js';
+import { $, html, icon, render, ago, now, link } from './dom.js';
 import { isStale, onWorker, refresh, start, state, watch, STATE_LABELS } from './store.js';
 import { currentCoordinator } from './api.js';
 import { dismiss, operate } from './actions.js';
@@ -155,25 +155,25 @@ function search(text) {
       ...state.pipelines.map(p => [
         p.state,
         p.path,
-        `#/p/${encodeURIComponent(p.group)}/${encodeURIComponent(p.name)}`,
+        link('p', p.group, p.name),
         p.state === 'run' ? onWorker(p.worker_id) : `${STATE_LABELS[p.state]} ${p.error || ''}`,
       ]),
       ...[...new Set(state.pipelines.map(p => p.group))].map(g => [
         'group',
         g,
-        `#/g/${encodeURIComponent(g)}`,
+        link('g', g),
         'group, version history',
       ]),
       ...state.workers.map(w => [
         'worker',
         w.id,
-        `#/pipelines/${encodeURIComponent(`worker:${w.id}`)}`,
+        link('pipelines', `worker:${w.id}`),
         `worker, ${w.status}`,
       ]),
       ...state.connectors.map(c => [
         'connector',
         c.name,
-        `#/connectors/${encodeURIComponent(c.name)}`,
+        link('connectors', c.name),
         `connector, ${c.connector_type}`,
       ]),
     ];
@@ -265,7 +265,7 @@ for (await refresh(); !state.ready; await refresh()) {
       <p class="why">A key with the viewer role is enough for read-only access. The key is stored only in this browser
       tab.</p>
       <p class="fields"><input type="password" name="key" aria-label="API key" placeholder="API key"
-      autocomplete="off" required><button       class="button main">Sign in</button></p>
+      autocomplete="off" required><button class="button main">Sign in</button></p>
       ${sessionStorage['perun key'] ? html`<p class="why" role="alert">${icon('fail')} Invalid API key.</p>` : ''}</form>`,
     );
     $('input', main).focus();

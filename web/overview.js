@@ -92,16 +92,16 @@ function healthSummary(s) {
 }
 
 // ---- Problems ----
-function coordinatorProblem(m, tolerated) {
+function coordinatorProblem(m, isAtLimit) {
   const what = m.status === 'UNREACHABLE' ? 'is unreachable' : `is catching up (${count(m.lag)} log entries behind)`;
-  return html`<li data-key="m${m.node_id}"><a href="#/cluster">${icon('fail')}<b>Coordinator ${m.node_id}</b>
-    <span>${what}. ${
-      tolerated ? '' : 'The cluster cannot tolerate another coordinator failure until it recovers.'
+  return html`<li data-key="m${m.node_id}"><a href="#/cluster">${icon('fail')}<span><b>Coordinator ${m.node_id}</b>
+    ${what}. ${
+      isAtLimit ? 'The cluster cannot tolerate another coordinator failure until it recovers.' : ''
     }</span><em>Details</em></a></li>`;
 }
 
 function problemList(s) {
-  const rows = s.members.filter(m => m.status !== 'HEALTHY').map(m => coordinatorProblem(m, s.tolerated));
+  const rows = s.members.filter(m => m.status !== 'HEALTHY').map(m => coordinatorProblem(m, !s.tolerated && !isStale()));
   return html`${conditionList()}
     ${rows.length ? html`<ul class="attention" aria-label="Needs attention">${rows}</ul>` : ''}`;
 }

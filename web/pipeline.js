@@ -1,5 +1,5 @@
 // Pipeline screen. Shows one pipeline's health, with tabs for its results, its program and inputs, and its state.
-import { html, icon, render, rate, count, clock, link, $ } from './dom.js';
+import { html, icon, render, rate, count, clock, link, segments, $ } from './dom.js';
 import {
   baseOf,
   describeLastMessage,
@@ -56,7 +56,7 @@ function backlogRow(b) {
 
 function siblings(p) {
   const all = replicas(p.group, p.base);
-  const replicaLink = r => html`<a href="#/p/${encodeURIComponent(r.group)}/${encodeURIComponent(r.name)}" ${
+  const replicaLink = r => html`<a href="${link('p', r.group, r.name)}" ${
     r === p ? html`aria-current="page"` : ''
   }>
     ${icon(r.state, STATE_LABELS[r.state])} ${r.shard || r.name}${onWorker(r.worker_id)},
@@ -69,7 +69,7 @@ function siblings(p) {
 }
 
 function head(p, { base, version }) {
-  return html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / <a href="#/g/${encodeURIComponent(p.group)}"
+  return html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / <a href="${link('g', p.group)}"
     title="Version history and rollback">${p.group}</a></p>
     <div class="titled"><h1>${p.name}</h1>
     <span class="state">${icon(p.state)}${isStale() ? 'last known: ' : ''}${STATE_LABELS[p.state]}${
@@ -87,7 +87,7 @@ function head(p, { base, version }) {
         <span><b>${count(p.rejected)}</b> rejected inputs</span>
         <span><b>${count(p.duplicates)}</b> possibly duplicated</span>`
           : ''
-      }<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>${
+      }<span><a href="${link('g', p.group)}">version ${version}</a>${
         isOneMachine() ? '' : `, epoch ${p.epoch}`
       }</span>
       ${connectorLinks(p)}</p>
@@ -221,7 +221,7 @@ export function mount(root, [group, name, requestedTab, line]) {
     clearTimeout(retryTimer);
     const isFirst = !rows;
     try {
-      const response = await get(`/pipelines/${encodeURIComponent(group)}/${encodeURIComponent(name)}/operators`);
+      const response = await get(`/pipelines/${segments(group, name)}/operators`);
       if (requestId !== loads) return;
       [rows, shown.version, isDeleted, problem] = [layout(response), response.version, false, ''];
     } catch (e) {
