@@ -13,7 +13,7 @@ from tests.harness.process import wait_until
 RUNNING = """n: count(), known: count(odd), sum: sum(v), avg: avg(v), min: min(v), max: max(v), stddev: stddev(v),
     variance: variance(v), first: first(s), last: last(early), ema: ema(v, 5), distinct: count_distinct(s),
     top: top(3, v), top_names: top(2, v, s), time_avg: time_avg(v), integral: integral(v), increase: increase(v),
-    high: duration_where(v > 20), start: window_start()"""
+    bounded: increase(v, max_per_hour: 900000), high: duration_where(v > 20), start: window_start()"""
 WINDOWED = RUNNING + ", median: median(v), p90: percentile(v, 90), all: collect(mixed), end: window_end()"
 WINDOWS = {
     "Tumbling": "1m, keep: 2m",
@@ -76,6 +76,10 @@ stream Raised = In.partition_by(k).alarm(when: v > 90, clear: n > 30, labels: {{
 stream Pending = In.partition_by(k).alarm(when: n > 20, for: 2s)
 stream Silent = In.partition_by(n % 30).alarm(absent: 8s)
 stream Occurred = In.where(v > 90).partition_by(k).alarm(clear_for: 3s)
+stream Held = In.partition_by(k).alarm(when: latest(early) > 21 and n > 30)
+stream Retested = In.limit(20).lookup(Latest, k).partition_by(k).alarm(when: Latest.v > 0 and now() - event_time() > 3s)
+stream Burst = In.limit(20).partition_by(k).window(3s).aggregate(n: count()).alarm(when: n > 2)
+stream Combined = Running.partition_by().aggregate(n: count())
 stream Joined = join(A, B).on(k).window(5s).emit(a: A.n, b: B.n)
 stream Outer = join(all A, C?).on(n).window(20s).emit(a: A.n, c: C.n)
 stream Loaded = In.lookup(Limits, k).emit(limit: Limits.limit)

@@ -14,11 +14,11 @@ HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1]))
 from tests.harness import nats  # noqa: E402
 from tests.harness.broker import Broker  # noqa: E402
+from tests.harness.grown_site import GrownSite  # noqa: E402
 from tests.harness.payloads import sparkplug  # noqa: E402
 from tests.harness.process import wait_until  # noqa: E402
-from tests.harness.run_process import RunProcess  # noqa: E402
 from tests.upgrade import checkpoints  # noqa: E402
-from tests.upgrade.stopped_cluster import BRIDGE_PORT, BROKER_PORT, CLOSED_PORT  # noqa: E402
+from tests.upgrade.stopped_cluster import BROKER_PORT, SITE_PORT  # noqa: E402
 from tests.upgrade.stopped_cluster import Client, FixedCluster, fixed_ports, perun  # noqa: E402
 
 KEYS, FACTOR, INT32 = 6, 7, 3
@@ -33,12 +33,15 @@ def rule(name, operators, payload, topic="in/+", source="mq", sink="mq", qos=2):
 
 
 TOTAL = ".aggregate(n: last(n), total: sum(n))"
+SECRET = f'connector login = mqtt(host: "127.0.0.1", port: {BROKER_PORT}, username: "perun", password: "secret")\n'
+RAISED, CLEARED = 8, 40
 PIPELINES = {
     "window": {"source": rule("window", ".window(4).aggregate(n: last(n), min: min(v), max: max(v))", "[n, min, max]")},
     "table": {
         "source": 'stream Factors = Row.from(mq, topic: "factors")\n'
         + rule("table", ".lookup(Factors, id: 1)", "[n, n * Factors.factor]")
     },
+    "alarm": {"source": rule("alarm", f".alarm(when: n >= {RAISED} and n < {CLEARED})", "[n, transition]")},
     "stateless": {"source": rule("stateless", "", "[n]", qos=1)},
     "stateless_qos2": {"source": rule("stateless_qos2", ".unnest(items)", "[n, item]")},
     "keyed": {"source": rule("keyed", ".partition_by(k)" + TOTAL, "[n, total]"), "replicas": 2, "partition_key": "k"},
@@ -65,8 +68,7 @@ GROUPS = {
     "paused": {**totals("paused"), "backlog": rule("backlog", "", "[n, pad]", topic="bulk")},
     "spilled": {"spilled": rule("spilled", "", "[n, pad]", topic="bulk", sink="sink")},
     "grown": totals("first"),
-    "reverted": totals("reverted"),
-    "outdated": totals("outdated", sink="moved"),
+    "secret": {"secret": SECRET + totals("secret", sink="login")["secret"]},
 }
 
 
@@ -96,6 +98,8 @@ def outputs(numbers):
         if n % 4 == 3:
             values = [value(i) for i in range(n - 3, n + 1)]
             out["out/window"].append([n, min(values), max(values)])
+        if n in (RAISED, CLEARED):
+            out["out/alarm"].append([n, "raised" if n == RAISED else "cleared"])
         out["out/table"].append([n, n * FACTOR])
         out["out/stateless"].append([n])
         out["out/stateless_qos2"] += [[n, 1], [n, 2]]
@@ -103,43 +107,25 @@ def outputs(numbers):
         out["out/sharded"].append([n, sum(range(n % 2, n + 1, 2))])
         out["out/shared"].append([n])
         out["out/sparkplug"].append([n, "level"])
-        for name in "pending", "redelivered", "log", "paused", "first", "reverted", "outdated":
+        for name in "pending", "redelivered", "log", "paused", "first", "secret":
             out[f"out/{name}"].append([n, sum(range(n + 1))])
-        for name in ("second", "current") if n >= JOINED else ():
-            out[f"out/{name}"].append([n, sum(range(JOINED, n + 1))])
+        if n >= JOINED:
+            out["out/second"].append([n, sum(range(JOINED, n + 1))])
     return out
 
 
-def change_groups(cluster):
-    """Gives the cluster a history. In 0.3.0, the second rule of a group demotes the first one to a member of a shared
-    feed. Failed updates are rolled back, and a group keeps a connector's old settings if another one has the new."""
-    api = cluster.api()
-
-    def edit(group, sources):
-        pipelines = [{"name": name, "source": source} for name, source in sources.items()]
-        api.put(f"pipeline-groups/{group}", {"name": group, "pipelines": pipelines}).require_success()
-
-    def rollout(group):
-        return api.get(f"pipeline-groups/{group}").json["rollout"]["state"]
-
-    edit("grown", totals("first", "second"))
-    cluster.bridge.cut()
-    closed = f'connector closed = mqtt(host: "127.0.0.1", port: {CLOSED_PORT})\n'
-    edit("reverted", {"reverted": closed + totals("reverted", sink="closed")["reverted"]})
-    moved = {"name": "moved", "connector_type": "mqtt", "params": {"url": f"mqtt://127.0.0.1:{BRIDGE_PORT}"}}
-    api.put("connectors/moved", moved).require_success()
-    current = [{"name": "current", "source": totals("current", sink="moved")["current"]}]
-    api.post("pipeline-groups", {"name": "current", "pipelines": current}).require_success()
-    wait_until(lambda: rollout("reverted") == rollout("outdated") == "rolled_back", 90, "the rollbacks")
-    cluster.bridge.open()
-    cluster.wait_running(timeout=90)
-    assert rollout("grown") == "done" and "uses an earlier value" in api.get("conditions").body.decode()
+def add_second_rule(cluster):
+    """The journal of the group's feed then records how a member has joined it."""
+    pipelines = [{"name": name, "source": source} for name, source in totals("first", "second").items()]
+    cluster.api().put("pipeline-groups/grown", {"name": "grown", "pipelines": pipelines}).require_success()
+    wait_until(lambda: cluster.api().get("pipeline-groups/grown").json["rollout"]["state"] == "done", 60, "the edit")
+    cluster.wait_running(timeout=60)
 
 
 def run_and_stop(cluster):
     """Leaves the cluster stopped with its brokers running. Returns the content of cluster.json."""
     api = cluster.start().api()
-    for name, server in zip(("mq", "sink", "bridge", "moved"), [*cluster.brokers, cluster.bridge, cluster.brokers[0]]):
+    for name, server in zip(("mq", "sink", "bridge"), [*cluster.brokers, cluster.bridge]):
         cluster.add_mqtt_connector(name, url=f"mqtt://127.0.0.1:{server.port}")
     with nats.Client(cluster.nats.port) as log:
         log.api("STREAM.CREATE.log", name="log", subjects=["log.>"])
@@ -151,7 +137,7 @@ def run_and_stop(cluster):
     birth = sparkplug("NBIRTH/node", {"name": "level", "alias": 1, "datatype": INT32, "null": True})
     client.publish(encode([("factors", {"id": 1, "factor": FACTOR}), birth]) + inputs(BEFORE[:JOINED]))
     client.wait_for(outputs(BEFORE[:JOINED]))
-    change_groups(cluster)
+    add_second_rule(cluster)
     client.publish(inputs(BEFORE[JOINED:-3]))
     client.wait_for(outputs(BEFORE[:-3]))
 
@@ -173,7 +159,7 @@ def run_and_stop(cluster):
     # stopped sink stay pending, and the acks that pass the bridge are lost.
     cluster.bridge.to_target = lambda _: b""
     client.publish(inputs(BEFORE[-3:]))
-    late = {topic: outputs(BEFORE[-3:])[topic] for topic in ("out/pending", "out/paused", "out/current")}
+    late = {topic: outputs(BEFORE[-3:])[topic] for topic in ("out/pending", "out/paused")}
     client.wait_for({topic: found for topic, found in outputs(BEFORE).items() if topic not in late})
     cluster.shut_down()
     client.close()
@@ -218,7 +204,7 @@ def write_cluster(release):
 
 
 def write_site(release):
-    """The site grows from one rule to two, and is never restarted."""
+    """The site has the identity of a first machine. It grows from one rule to two, and is never restarted."""
 
     def site_inputs(numbers):
         return encode((f"in/{n % 2}", {"n": n}) for n in numbers)
@@ -234,27 +220,21 @@ def write_site(release):
         (folder / "site").mkdir()
         (folder / "site/connectors.json").write_text(json.dumps(connectors))
         (folder / "site/first.vpl").write_text(totals("first")["first"])
-        (folder / "passphrase").write_text("the passphrase of the site")
         client = Client([broker])
-        with RunProcess(folder, "site") as site:
+        with GrownSite(folder) as site:
+            site.port = SITE_PORT
+            machine = site.start_first()
             client.publish(site_inputs(BEFORE[:JOINED]))
             client.wait_for(site_outputs(BEFORE[:JOINED]))
             (folder / "site/second.vpl").write_text(totals("second")["second"])
-            perun("apply", folder / "site", "--server", site.url)
+            site.shell("perun apply site; perun invite site 127.0.0.2 >m2.join")
             client.publish(site_inputs(BEFORE[JOINED:-3]))
             client.wait_for(site_outputs(BEFORE[:-3]))
-            perun(
-                "backup",
-                "save",
-                folder / "site.backup",
-                "--passphrase-file",
-                folder / "passphrase",
-                "--server",
-                site.url,
-            )
+            (folder / "passphrase").write_text("the passphrase of the site")
+            site.shell("perun backup save site.backup --passphrase-file passphrase")
             client.publish(site_inputs(BEFORE[-3:]))
             client.wait_for(site_outputs(BEFORE))
-            assert site.terminate() == 0
+            assert machine.terminate() == 0
         assert client.close() == site_outputs(BEFORE)
         broker.process.terminate()
         scenario = {
@@ -262,7 +242,7 @@ def write_site(release):
             "after": site_inputs(AFTER),
             "expected": site_outputs([*QUEUED, *AFTER]),
         }
-        write_files(release, "site", folder, ["site", "site.backup", "passphrase", broker.saved], scenario)
+        write_files(release, "site", folder, ["site", "site.backup", "passphrase", "m2.join", broker.saved], scenario)
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ from tests.harness.load import new_client
 from tests.harness.process import wait_until
 
 # The data directories contain these ports. They lie between those of free_port() and the ephemeral range.
-BROKER_PORT, SINK_PORT, NATS_PORT, BRIDGE_PORT, CLOSED_PORT = 31200, 31201, 31202, 31203, 31204
+BROKER_PORT, SINK_PORT, NATS_PORT, BRIDGE_PORT, SITE_PORT = 31200, 31201, 31202, 31203, 31250
 COORDINATOR_PORTS, WORKER_PORTS = (31210, 31220, 31230), (31241, 31242, 31243)
 CLIENT_CHUNK = 6  # The type of a session in mosquitto.db.
 
