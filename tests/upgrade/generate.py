@@ -152,9 +152,9 @@ def run_and_stop(cluster):
     client.publish(encode(("bulk", message) for message in BULK))
     wait_until(lambda: len({p.parent.name for p in cluster.folder.glob("w*/*.queue/*")}) == 2, what="segment files")
     export = cluster.export()
-    perun(
-        "backup", "save", cluster.folder / "cluster.backup", "--server", cluster.peer_urls[0], "--api-key", cluster.key
-    )
+    (cluster.folder / "passphrase").write_text("the passphrase of the cluster")
+    save = ["backup", "save", cluster.folder / "cluster.backup", "--passphrase-file", cluster.folder / "passphrase"]
+    perun(*save, "--server", cluster.peer_urls[0], "--api-key", cluster.key)
     # Only the workers' directories have the last inputs. They stay queued for the paused group. Their outputs for the
     # stopped sink stay pending, and the acks that pass the bridge are lost.
     cluster.bridge.to_target = lambda _: b""
@@ -200,7 +200,7 @@ def write_cluster(release):
             server.process.terminate()
         folders = [c.data_dir for c in cluster.coordinators] + [w.id for w in cluster.workers]
         stores = ["nats-store", *(broker.saved for broker in cluster.brokers)]
-        write_files(release, "cluster", cluster.folder, ["cluster.backup", *folders, *stores], scenario)
+        write_files(release, "cluster", cluster.folder, ["cluster.backup", "passphrase", *folders, *stores], scenario)
 
 
 def write_site(release):

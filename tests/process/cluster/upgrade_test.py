@@ -2,25 +2,29 @@
 import collections
 import json
 import re
+import shutil
 import subprocess
 
 import pytest
 
 from tests.harness.cluster import Broker, binary
+from tests.harness.grown_site import GrownSite
 from tests.harness.process import ROOT, wait_until
 from tests.harness.run_process import RunProcess
 from tests.upgrade import stopped_cluster
 from tests.upgrade.checkpoints import simulate
 from tests.upgrade.counters import update_increase
-from tests.upgrade.stopped_cluster import BROKER_PORT, Client, FixedCluster, contents, fixed_ports, refusal, unpack
+from tests.upgrade.stopped_cluster import BROKER_PORT, Client, FixedCluster
+from tests.upgrade.stopped_cluster import contents, fixed_ports, perun, refusal, unpack
 
-PREVIOUS = ROOT / "tests/upgrade/0.3.0"
+RELEASE_0_3, LATEST = ROOT / "tests/upgrade/0.3.0", ROOT / "tests/upgrade/0.4.0"
 CHECKPOINTS = sorted(ROOT.glob("tests/upgrade/*/checkpoints/*.vpl"))
 # The aggregates, operators and window kinds that no release has yet. Empty this set when you add a release's fixtures.
-UNRELEASED = {"reorder"}
+UNRELEASED = set()
 # How a program spells the constructs that have no name of their own.
 SPELLINGS = {
     "match": r" -> ",
+    "reorder": r"\.lookup\(Newest,",  # Under event time, this lookup waits for the watermark.
     ".watermark": r"\.allowed_lateness\(",
     ".context": "",  # This operator has no effect.
     "PROGRAM_WINDOW_ALL": r"In\.partition_by\(k\)\.aggregate\(",
@@ -45,9 +49,10 @@ def test_a_checkpoint_gives_the_results_of_an_uninterrupted_run(program):
     start, events = program.with_suffix(".evt").read_text().removeprefix("# ").split("\n", 1)
     found = simulate(program, events, start, "--state", program.with_suffix(".checkpoint.json"))
     expected = by_stream(program.with_suffix(".out").read_text().splitlines())
-    update_increase(expected, program.stem == "event_time")
-    # A lookup in rows with a time now waits for the watermark, so the same results come in time order.
-    expected["Derived"].sort(key=lambda output: output["timestamp"])
+    if RELEASE_0_3 in program.parents:
+        update_increase(expected, program.stem == "event_time")
+        # A lookup in rows with a time now waits for the watermark, so the same results come in time order.
+        expected["Derived"].sort(key=lambda output: output["timestamp"])
     assert by_stream(found) == expected
 
 
@@ -118,11 +123,11 @@ def follow_steps(folder, error, programs):
         subprocess.run(re.sub("^perun", binary(), command).split(), cwd=folder, check=True, capture_output=True)
 
 
-def test_a_cluster_continues_from_its_backup_and_its_workers(tmp_path):
-    sessions = unpack(PREVIOUS / "cluster.tar.xz", tmp_path)
+def test_a_cluster_of_0_3_continues_from_its_backup_and_its_workers(tmp_path):
+    sessions = unpack(RELEASE_0_3 / "cluster.tar.xz", tmp_path)
     (tmp_path / "cluster.backup").rename(tmp_path / "upgrade.backup")
     (tmp_path / "FILE").write_text("the backup is not encrypted")
-    scenario = json.loads((PREVIOUS / "cluster.json").read_text())
+    scenario = json.loads((RELEASE_0_3 / "cluster.json").read_text())
     assert list(tmp_path.glob("w*/*.queue/*"))
     with fixed_ports(), FixedCluster(tmp_path) as cluster:
         for coordinator in cluster.coordinators:
@@ -135,11 +140,11 @@ def test_a_cluster_continues_from_its_backup_and_its_workers(tmp_path):
         stopped_cluster.check_continues(cluster, scenario, sessions)
 
 
-def test_a_site_continues_from_its_backup_and_its_worker(tmp_path):
-    unpack(PREVIOUS / "site.tar.xz", tmp_path)
+def test_a_site_of_0_3_continues_from_its_backup_and_its_worker(tmp_path):
+    unpack(RELEASE_0_3 / "site.tar.xz", tmp_path)
     (tmp_path / "site.backup").rename(tmp_path / "upgrade.backup")
     (tmp_path / "passphrase").rename(tmp_path / "FILE")
-    scenario, before = json.loads((PREVIOUS / "site.json").read_text()), contents(tmp_path / "site")
+    scenario, before = json.loads((RELEASE_0_3 / "site.json").read_text()), contents(tmp_path / "site")
     error = refusal(tmp_path, "run", "site", "--port", 0)
     assert "Start the site with the previous version" in error and contents(tmp_path / "site") == before
     follow_steps(tmp_path, error, ["mv", "perun backup restore"])
@@ -158,6 +163,37 @@ def test_a_site_continues_from_its_backup_and_its_worker(tmp_path):
             broker.stop()
 
 
+def test_a_cluster_of_the_latest_release_continues_from_its_backup_and_its_workers(tmp_path):
+    sessions = unpack(LATEST / "cluster.tar.xz", tmp_path)
+    scenario = json.loads((LATEST / "cluster.json").read_text())
+    assert list(tmp_path.glob("w*/*.queue/*"))
+    with fixed_ports(), FixedCluster(tmp_path) as cluster:
+        for coordinator in cluster.coordinators:
+            shutil.rmtree(coordinator.data_dir)
+        restore = ["backup", "restore", tmp_path / "cluster.backup", "--passphrase-file", tmp_path / "passphrase"]
+        perun(*restore, "--data-dir", cluster.coordinators[0].data_dir)
+        stopped_cluster.restore_shared_subscriptions(scenario["shared_subscriptions"])
+        stopped_cluster.check_continues(cluster, scenario, sessions)
+
+
+def test_a_site_of_the_latest_release_continues_and_accepts_its_join_file(tmp_path):
+    unpack(LATEST / "site.tar.xz", tmp_path)
+    scenario = json.loads((LATEST / "site.json").read_text())
+    with fixed_ports(), GrownSite(tmp_path) as site:
+        site.port = stopped_cluster.SITE_PORT
+        broker = Broker(tmp_path, BROKER_PORT).start()
+        site.callback(broker.stop)
+        client = Client([broker])
+        client.publish(scenario["queued"])
+        site.run(1, "perun run site")
+        client.publish(scenario["after"])
+        client.wait_for(scenario["expected"])
+        assert client.close() == scenario["expected"]
+        assert "site/second" in site.shell("perun backup inspect site.backup --passphrase-file passphrase")
+        site.start_joined(2).wait_line("two machines")
+        assert not site.has_lost_state()
+
+
 def start_rollout(lines):
     next(line for line in lines if line["t"] == "group" and line["name"] == "grown")["rollout_state"] = "rolling"
 
@@ -171,7 +207,7 @@ def start_demotion(lines):
     "edit, cause", [(start_rollout, "an update of group grown"), (start_demotion, "grown/first was moving")]
 )
 def test_a_backup_with_an_unfinished_change_is_refused(tmp_path, edit, cause):
-    unpack(PREVIOUS / "cluster.tar.xz", tmp_path)
+    unpack(RELEASE_0_3 / "cluster.tar.xz", tmp_path)
     stopped_cluster.edit_backup(tmp_path / "cluster.backup", edit)
     for command in ["inspect"], ["restore", "--data-dir", "new"]:
         error = refusal(tmp_path, "backup", *command, "cluster.backup")
