@@ -6,6 +6,7 @@
 #include "common/base/mem.h"
 #include "common/base/url.h"
 #include "common/net/site_policy.h"
+#include "coordinator/control/state/connector_spec.h"
 #include "coordinator/sessions/peer_http.h"
 #include "raft/replog.h"
 
@@ -14,7 +15,6 @@
 const struct option coordinator_option_table[] = {
 #define X(field, names, kind, fallback, help) OPTION_ROW(struct coordinator_options, field, names, kind, fallback, help)
 #include "coordinator/options.def"
-#include "coordinator/control/state/connector_spec.h"
 #undef X
 };
 const size_t coordinator_option_count = ARRAY_COUNT(coordinator_option_table);

@@ -110,9 +110,7 @@
 #define LIMIT_VERSIONS_BYTES_MAX (4u << 20) /* The specs in a group's versions. The last two are always retained. */
 #define LIMIT_RULE_BYTES_MAX 1024u /* The setting `rule` of a pipeline, which has up to three file names. */
 #define LIMIT_FILE_RECORD_BYTES_MAX (64u << 20) /* `perun run` records less than 1 KiB for each rule and connector. */
-#define LIMIT_AUDIT_FILE_BYTES_MAX \
-    (64 << 20) /* `perun run` then starts a new audit.log, and keeps the previous one. \
-                */
+#define LIMIT_AUDIT_FILE_BYTES_MAX (64 << 20) /* `perun run` then rotates audit.log, and keeps one old file. */
 #define LIMIT_LOG_REPEAT_MS 3600000u /* A problem that returns after this time is logged again. */
 #define LIMIT_LOG_REPEATS_MAX 4096u /* Distinct problems whose repeats a process recognizes. */
 #define LIMIT_MIGRATIONS_MAX 10000u /* Finished migrations that are retained, regardless of age. */
