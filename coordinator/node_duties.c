@@ -169,7 +169,7 @@ void node_duties(struct node *node)
     set_desired_members(node);
     if (node->must_check_peer_list && status.is_caught_up) {
         node->must_check_peer_list = false;
-        warn_about_peer_list(node);
+        if (node->control->members_count > 0) warn_about_peer_list(node); /* A restored log has no members yet. */
     }
     if (!node->has_discarded_backup && status.is_caught_up && node->backend.data_dir != NULL &&
         !directory_watch_is_moved(&node->data_dir))

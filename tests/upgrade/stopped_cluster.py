@@ -226,6 +226,7 @@ def check_continues(cluster, scenario, sessions):
     client.wait_for(scenario["expected"])
     wait_until(lambda: {status for _, status in cluster.placements().values()} == {"Running"}, what="all pipelines")
     assert cluster.events_of("state_lost") == []
+    assert not [line for node in cluster.coordinators for line in node.process.lines if " config_warning " in line]
     cluster.shut_down()
     outputs = client.close()
     assert outputs == scenario["expected"], {t: o for t, o in outputs.items() if o != scenario["expected"].get(t)}

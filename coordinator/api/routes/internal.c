@@ -152,7 +152,9 @@ static void record_failed_probes(struct request *req, uint64_t now)
 static void check_sender(struct request *req, uint32_t node)
 {
     const struct control *control = backend_control(req->backend);
-    bool is_known = control_member(control, node) != NULL || (control->members_removed >> node & 1) != 0;
+    /* A coordinator in --raft-peers has an address before it becomes a member, as after a restore. */
+    bool is_known = control_member(control, node) != NULL || (control->members_removed >> node & 1) != 0 ||
+                    req->backend->address(req->backend->self, node) != NULL;
     if (control->members_count != 1 || is_known || req->api->has_logged_unknown_peer) return;
     req->api->has_logged_unknown_peer = true;
     OWNED(text_builder) cause = {0};
