@@ -19,6 +19,7 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 
+#define SAME_LOSS_MS 10000u /* Both daemons log one loss of state within this time. */
 #define STABLE_MS 10000u /* A daemon that exits sooner after its start is restarted with a longer delay. */
 #define RESTART_MS 100u
 #define RESTART_DOUBLINGS_MAX 7u
@@ -97,9 +98,10 @@ static const char *prefix_of(struct supervisor *supervisor, struct text level, s
     }
     supervisor->has_printed_wait |= text_is(event, "placements_waiting");
     if (text_is(event, "state_lost")) {
-        uint64_t previous = supervisor->last_line_hash;
-        supervisor->last_line_hash = text_hash(0, message);
-        if (supervisor->last_line_hash == previous) return NULL;
+        uint64_t hash = text_hash(0, message), now_ms = clock_monotonic_ms();
+        if (hash == supervisor->last_loss_hash && now_ms - supervisor->last_loss_ms < SAME_LOSS_MS) return NULL;
+        supervisor->last_loss_hash = hash;
+        supervisor->last_loss_ms = now_ms;
     }
     return text_is(level, "warn") ? "warning: " : text_is(level, "error") ? "error: " : NULL;
 }

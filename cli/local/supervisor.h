@@ -12,7 +12,7 @@ struct supervisor {
     int log_pipe[2];
     struct text_builder log; /* The beginning of a line that is not complete yet. */
     struct text_builder audit_path; /* Set by the caller. The file for the audit events of the condensed log. */
-    uint64_t last_line_hash; /* Of the last `state_lost` message, which both daemons log. */
+    uint64_t last_loss_hash, last_loss_ms; /* Of the last `state_lost` message, which both daemons log. */
     bool has_printed_wait; /* The terminal reports waiting pipelines, and has not reported their start yet. */
     struct child *children; /* Those that have been started, linked by `next`. */
     bool is_stopping; /* A signal has requested the stop. */

@@ -1,6 +1,7 @@
 /* Formats log events as text or JSON lines. */
 #include "common/base/log.h"
 
+#include <ctype.h>
 #include <errno.h>
 #include <inttypes.h>
 #include <pthread.h>
@@ -183,6 +184,8 @@ void log_event_at(enum log_level level, enum event event, const char *format, ..
 
 /* ---- Repeated lines ---- */
 
+#define LOSS_REPEAT_MS 120000u /* Exceeds the interval at which a continuing loss of data is reported. */
+
 static struct {
     pthread_mutex_t lock;
     struct logged_line {
@@ -199,7 +202,31 @@ static bool is_one_of(struct text key, const char *const *names)
     return *names != NULL;
 }
 
-/* Ignores the fields that show an example. Digits count only in names, because other numbers are counts and times. */
+/* True for a count or a time, as opposed to an IP address, a status code or a name such as `w2`. `previous` is the
+ * preceding word. */
+static bool is_quantity(struct text previous, struct text word)
+{
+    static const char *const labels[] = {"HTTP", "status", "code", "error", "port", NULL};
+    size_t dots = 0;
+    for (size_t i = 0; i < word.length; i++) dots += word.data[i] == '.';
+    return isdigit((unsigned char)word.data[0]) && dots < 3 && !is_one_of(previous, labels);
+}
+
+static uint64_t hash_without_quantities(uint64_t hash, struct text key, struct text value)
+{
+    struct text previous = key;
+    for (size_t start = 0, end = 0; start < value.length; start = ++end) {
+        while (end < value.length && strchr(" \"\\()[],=/", value.data[end]) == NULL) end++;
+        if (end == start) continue;
+        struct text word = text_slice(value.data + start, end - start);
+        if (word.data[0] == '-' && word.length > 1) word = text_slice(word.data + 1, word.length - 1);
+        if (!is_quantity(previous, word)) hash = text_hash(hash, word);
+        previous = word;
+    }
+    return hash;
+}
+
+/* Ignores counts, times and the fields that show an example. */
 static struct logged_line identify(enum event event, const char *fields)
 {
     static const char *const examples[] = {"topic", "last_topic", "payload", "first", "id", "request_id", NULL};
@@ -214,10 +241,24 @@ static struct logged_line identify(enum event event, const char *fields)
         fields = value.data + value.length;
         if (!is_name && is_one_of(key, examples)) continue;
         if (text_is(key, "pipeline")) line.pipeline = text_hash(0, value);
-        for (const char *at = value.data; at < fields; at++)
-            if (is_name || *at < '0' || *at > '9') line.content = text_hash(line.content, text_slice(at, 1));
+        line.content = is_name ? text_hash(line.content, value) : hash_without_quantities(line.content, key, value);
     }
     return line;
+}
+
+/* Returns how long a problem must be absent before it counts as a new one. */
+static uint64_t quiet_ms(enum event event)
+{
+    switch (event) {
+    case EVENT_BROKER_DROPS:
+    case EVENT_INPUT_GAP:
+    case EVENT_INPUTS_DISCARDED:
+    case EVENT_INPUTS_DROPPED:
+    case EVENT_OUTPUTS_DISCARDED:
+    case EVENT_STANDBY_DIVERGED:
+    case EVENT_STATE_BUDGET_REACHED: return LOSS_REPEAT_MS;
+    default: return LIMIT_LOG_REPEAT_MS;
+    }
 }
 
 /* Records the line. If the table is full, it replaces the line that has not been repeated for the longest time. */
@@ -233,7 +274,7 @@ static bool is_repeat(struct logged_line line)
     bool is_known = same < end && now_ms < same->forget_at_ms;
     if (same == end) same = logged.count < ARRAY_COUNT(logged.lines) ? &logged.lines[logged.count++] : oldest;
     *same = line;
-    same->forget_at_ms = now_ms + LIMIT_LOG_REPEAT_MS;
+    same->forget_at_ms = now_ms + quiet_ms(line.event);
     (void)pthread_mutex_unlock(&logged.lock);
     return is_known;
 }

@@ -1,6 +1,7 @@
-/* Tests that JSON log lines stay valid when they are truncated. */
+/* Tests the truncation, quoting and repetition of log lines. */
 #include "common/base/log.h"
 
+#include <fcntl.h>
 #include <unistd.h>
 
 #include "tests/unit/test.h"
@@ -47,4 +48,34 @@ TEST(quoted_values_have_no_control_characters)
     const char reordering[] = {'a', '\xe2', '\x80', '\xae', 'b', '\0'}; /* U+202E reverses the text in a terminal. */
     CHECK_STR(log_quote(reordering), "\"a\\u202eb\"");
     CHECK_STR(log_quote("a\nb"), "\"a\\nb\"");
+}
+
+TEST(log_once_ignores_counts_but_not_codes_or_names)
+{
+    static const struct {
+        const char *first, *second;
+        bool is_new;
+    } pairs[] = {
+        {"total=1 cause=\"3 rows are 2.5s late\"", "total=20 cause=\"41 rows are 10s late\"", false},
+        {"topic=a/1 cause=\"at 2026-01-01T10:00:00Z\"", "topic=b/2 cause=\"at 2026-01-02T11:00:00Z\"", false},
+        {"reason=\"Key (id)=(1) exists\"", "reason=\"Key (id)=(22) exists\"", false},
+        {"reason=\"HTTP 400\"", "reason=\"HTTP 404\"", true},
+        {"status=401", "status=503", true},
+        {"why=\"broker 10.0.0.1:1883: refused\"", "why=\"broker 10.0.0.1:1884: refused\"", true},
+        {"why=\"broker mq:1883: refused\"", "why=\"broker mq:1884: refused\"", true},
+        {"worker=w1", "worker=w2", true},
+    };
+    int ends[2];
+    char line[512];
+    CHECK_INT(pipe(ends), 0);
+    CHECK_INT(fcntl(ends[0], F_SETFL, O_NONBLOCK), 0);
+    log_configure(&(struct log_options){.level = LOG_INFO, .fd = ends[1]});
+    for (size_t i = 0; i < ARRAY_COUNT(pairs); i++) {
+        log_once(EVENT_OUTPUT_REFUSED, "%s", pairs[i].first);
+        CHECK(read(ends[0], line, sizeof line) > 0);
+        log_once(EVENT_OUTPUT_REFUSED, "%s", pairs[i].second);
+        CHECK_INT(read(ends[0], line, sizeof line) > 0, pairs[i].is_new);
+    }
+    log_configure(&(struct log_options){.level = LOG_INFO, .fd = STDERR_FILENO});
+    CHECK(close(ends[0]) == 0 && close(ends[1]) == 0);
 }
