@@ -469,31 +469,30 @@ static bool is_any_waiting(const struct control *control)
     return false;
 }
 
-/* Logs one line for all pipelines that started waiting since history position `at`, because a broker outage affects
- * many pipelines at once. Logs another line once no pipeline waits. */
+/* Logs one line for each reason why pipelines started waiting since history position `at`, because a broker outage
+ * affects many pipelines. The line has no count, because their reports arrive one by one. Logs another line once no
+ * pipeline waits. */
 static void log_waiting(struct api *api, uint32_t at)
 {
     const struct control *control = backend_control(api->backend);
-    const struct history_event *first = NULL;
-    uint32_t count = 0;
     bool has_started = false;
-    for (; at < control->history_count; at++) {
-        const struct history_event *event = control_history(control, at);
-        has_started |= event->kind == HISTORY_PLACEMENT_RUNNING || event->kind == HISTORY_MIGRATION_COMPLETED;
-        if (event->kind != HISTORY_PLACEMENT_WAITING) continue;
-        if (count++ == 0) first = event;
+    for (uint32_t i = at; i < control->history_count; i++) {
+        enum history_kind kind = control_history(control, i)->kind;
+        has_started |= kind == HISTORY_PLACEMENT_RUNNING || kind == HISTORY_MIGRATION_COMPLETED;
     }
     if (has_started && api->has_logged_waiting) {
         log_once_reset(EVENT_PLACEMENTS_WAITING, NULL);
         api->has_logged_waiting = is_any_waiting(control);
         if (!api->has_logged_waiting) log_event(EVENT_PLACEMENTS_RESUMED, "%s", "");
     }
-    if (first == NULL) return;
-    api->has_logged_waiting = true;
-    log_once(text_starts_with(text_of(first->why), CONDITION_RESTORE_PREFIX) ? EVENT_RESTORE_WAITING
-                                                                             : EVENT_PLACEMENTS_WAITING,
-             "count=%u first=%s why=%s index=%llu", count, log_quote(first->subject_id), log_quote(first->why),
-             (unsigned long long)first->index);
+    for (; at < control->history_count; at++) {
+        const struct history_event *event = control_history(control, at);
+        if (event->kind != HISTORY_PLACEMENT_WAITING) continue;
+        bool is_restore = text_starts_with(text_of(event->why), CONDITION_RESTORE_PREFIX);
+        api->has_logged_waiting = true;
+        log_once(is_restore ? EVENT_RESTORE_WAITING : EVENT_PLACEMENTS_WAITING, "first=%s why=%s index=%llu",
+                 log_quote(event->subject_id), log_quote(event->why), (unsigned long long)event->index);
+    }
 }
 
 void cluster_metrics_process_history(struct api *api)
@@ -505,5 +504,9 @@ void cluster_metrics_process_history(struct api *api)
     for (uint32_t i = at; is_leader && i < control->history_count; i++) process_event(api, control_history(control, i));
     if (is_leader) log_pipeline_problems(control, at);
     if (is_leader) log_waiting(api, at);
+    if (!is_leader && api->has_logged_waiting) { /* The next leader logs the end of this wait. */
+        log_once_reset(EVENT_PLACEMENTS_WAITING, NULL);
+        api->has_logged_waiting = false;
+    }
     if (control->history_count > 0) api->history_seen = control_history(control, control->history_count - 1)->index;
 }

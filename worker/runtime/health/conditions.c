@@ -100,11 +100,16 @@ static bool evaluate(struct condition *condition, enum condition_type type, uint
 static void log_raised(const struct runner *runner, enum condition_type type, const char *cause)
 {
     struct condition_def def = condition_def(type);
-    bool may_be_mistake =
-        type == CONDITION_INPUTS_UNROUTED || type == CONDITION_FIELD_MISSPELLED || type == CONDITION_KEY_MISSING;
+    /* A source that falls silent while it drops other event types suggests that the devices have changed their type. */
+    bool may_be_renamed =
+        type == CONDITION_SOURCE_SILENT && runner->data->health.conditions[CONDITION_INPUTS_IGNORED].is_active;
+    bool may_be_mistake = may_be_renamed || type == CONDITION_INPUTS_UNROUTED || type == CONDITION_FIELD_MISSPELLED ||
+                          type == CONDITION_KEY_MISSING;
     OWNED(text_builder) fields = {0};
     text_append_format(&fields, "pipeline=%s type=%s cause=%s", log_quote(runner->label), def.name,
                        log_quote(cause == NULL ? def.problem : cause));
+    if (may_be_renamed)
+        text_append_cstr(&fields, " fix=\"other event types still arrive; run perun doctor to see them\"");
     if (type == CONDITION_BROKER_DROPS)
         log_once(EVENT_BROKER_DROPS, "cause=%s", log_quote(cause));
     else if (may_be_mistake)

@@ -323,8 +323,13 @@ static void channel_check_session(struct channel *channel, bool has_session)
     if (has_session || !channel->data->has_session) return;
     channel->data->has_session = false;
     uint64_t times = atomic_fetch_add_explicit(&channel->shared.sessions_lost, 1, memory_order_relaxed) + 1;
-    log_event(EVENT_SESSION_LOST, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " fix=%s",
+    uint32_t readers = 0; /* The members of a shared feed lose their session together. */
+    if (channel->runner->is_carrier)
+        EACH_READER (member, channel->runner->feed) readers++;
+    log_event(EVENT_SESSION_LOST,
+              "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " pipelines_affected=%u fix=%s",
               log_quote(channel->runner->label), channel->name, log_quote(channel->data->session.id), times,
+              readers > 0 ? readers : 1,
               log_quote("enable session persistence at the broker, and set a session expiry longer than any outage"));
 }
 static void channel_skip_retired(struct channel *retired)
