@@ -151,6 +151,26 @@ static bool takes_files(const char *command)
     return false;
 }
 
+/* `command` may include a subcommand, as in `members add`. */
+static void append_usage(struct text_builder *out, const char *command)
+{
+    const struct command_row *row = find_row(command);
+    if (row != NULL) {
+        text_append_format(out, "usage: perun %s %s\n%s\n\n", command, row->arguments, row->summary);
+        return;
+    }
+    struct text parent, subcommand, arguments = {0};
+    (void)text_cut(text_of(command), ' ', &parent, &subcommand);
+    for (size_t i = 0; i < ARRAY_COUNT(rows); i++)
+        for (struct text forms = text_of(rows[i].arguments), form, name;
+             text_is(parent, rows[i].name) && forms.length > 0;) {
+            (void)text_cut(forms, '|', &form, &forms);
+            if (text_cut(text_trim(form), ' ', &name, &form) && text_equal(name, subcommand)) arguments = form;
+        }
+    text_append_format(out, "usage: perun %s %.*s%s[flags]\n\n", command, TEXT_ARGS(arguments),
+                       arguments.length > 0 ? " " : "");
+}
+
 bool command_options(const char *command, const struct option *table, size_t count, void *target, int argc, char **argv,
                      struct option_rest *rest, int *exit_code)
 {
@@ -166,9 +186,7 @@ bool command_options(const char *command, const struct option *table, size_t cou
     if (rc != 0) {
         *exit_code = command_usage(command, "%s", text_builder_cstr(&text));
     } else if (rest->is_help) {
-        const struct command_row *row = find_row(command); /* NULL for a subcommand such as `members add`. */
-        text_append_format(&text, "usage: perun %s %s\n%s\n\n", command, row == NULL ? "[flags]" : row->arguments,
-                           row == NULL ? "" : row->summary);
+        append_usage(&text, command);
         options_help(table, count, &text);
         screen_print(text_builder_view(&text), stdout);
         options_free(table, count, target);

@@ -129,15 +129,18 @@ static void print_json(const struct program_file *file, const struct guarantee_p
     puts(text_builder_cstr(&out));
 }
 
-static void print_text(const struct program_file *file, const struct guarantee_paths *paths, bool is_named)
+/* Of several programs, the guarantees are only printed if they have been compared with a cluster's brokers. */
+static void print_text(const struct program_file *file, const struct guarantee_paths *paths, bool is_named,
+                       bool has_brokers)
 {
-    if (is_named) printf("%s:\n", file->files[0].name);
+    if (is_named) printf("%s: %s\n", file->files[0].name, paths == NULL ? "invalid" : "ok");
     fflush(stdout); /* The diagnostics go to stderr. */
     program_file_print(file);
     if (paths == NULL) return;
-    printf("ok: %u streams\nSyntax OK\nStatements: %u\n", file->program->streams_count,
-           file->program->statements_count);
-    print_paths(file->program, paths);
+    if (!is_named)
+        printf("ok: %u streams\nSyntax OK\nStatements: %u\n", file->program->streams_count,
+               file->program->statements_count);
+    if (!is_named || has_brokers) print_paths(file->program, paths);
 }
 
 /* `brokers` is NULL without --server. `is_named` adds the path to the output. */
@@ -152,7 +155,7 @@ static int check(const char *path, const struct vpl_options *vpl, const char *br
     if (is_json)
         print_json(&file, paths, is_named);
     else
-        print_text(&file, paths, is_named);
+        print_text(&file, paths, is_named, brokers != NULL);
     free(paths);
     return file.pipeline != NULL ? EXIT_OK : EXIT_FAILED;
 }

@@ -132,6 +132,21 @@ static int print_events(struct client *client, const char *subject, bool is_brie
     return exit_code;
 }
 
+/* Unlike the conditions of a pipeline, those of a connector are not part of its object. */
+static int print_connector_conditions(struct client *client, const char *name)
+{
+    OWNED(client_response) response = {0};
+    int exit_code = client_call_checked(client, HTTP_GET, "/conditions", NULL, &response);
+    if (exit_code != EXIT_OK) return exit_code;
+    for (const struct json *c = json_first(json_get(response.json, "conditions")); c != NULL; c = json_next(c)) {
+        if (!json_is(json_get(c, "affected"), JSON_ARRAY) || strcmp(json_text_or(c, "connector", ""), name) != 0)
+            continue;
+        printf("\ncondition:");
+        print_value(c, 2, false);
+    }
+    return EXIT_OK;
+}
+
 static bool append_pipeline_path(struct text_builder *path, const char *argument)
 {
     OWNED(pipeline_name) name = {0};
@@ -172,7 +187,8 @@ static int describe(struct client *client, char *const *arguments)
         printf("%s %s", kind, name);
         print_value(response.json, 2, is_brief);
         print_operators(response.json);
-        exit_code = print_events(client, json_text_or(response.json, "name", name), is_brief);
+        if (strcmp(kind, "connector") == 0) exit_code = print_connector_conditions(client, name);
+        if (exit_code == EXIT_OK) exit_code = print_events(client, json_text_or(response.json, "name", name), is_brief);
     }
     return exit_code;
 }

@@ -101,8 +101,8 @@ def test_check_reads_the_connectors_of_a_folder(tmp_path):
     assert b"W033: connector `office` is not declared" in perun("check", tmp_path).stderr
     (tmp_path / "office.yaml").write_text(spec % "office")
     for argv in [tmp_path], [tmp_path / "p.vpl", "--connectors", tmp_path]:
-        result = perun("check", *argv)
-        assert result.stderr == b"" and b"office:out: at least once" in result.stdout, result
+        result = perun("check", "-o", "json", *argv)
+        assert result.stderr == b"" and b'"sink":"office:out","guarantee":"at least once"' in result.stdout, result
     for wrong, message in [
         ("hots: b1", b"params.hots is not a parameter of mqtt connectors (did you mean `host`?)"),
         ("host: b1, port: x", b"params.port must be a port"),

@@ -143,9 +143,16 @@ def test_check_reads_folders_and_continues_after_an_error(site):
     (site.folder / "rules/more/good.vpl").write_text("stream A = B\n")
     (site.folder / "rules/group.yaml").write_text("name: g\n")
     result = site("check rules no_source.vpl")
-    assert result.returncode == 1 and result.stdout.endswith("\n2 valid, 1 with errors\n"), result
+    lines = ["rules/bad.vpl: invalid", "rules/more/good.vpl: ok", "no_source.vpl: ok", "2 valid, 1 with errors"]
+    assert result.returncode == 1 and [line for line in result.stdout.splitlines() if line in lines] == lines, result
+    assert "Syntax OK" not in result.stdout
     reports = [json.loads(line) for line in site("check rules -o json").stdout.splitlines()]
     assert [(r["file"], r["valid"]) for r in reports] == [("rules/bad.vpl", False), ("rules/more/good.vpl", True)]
+
+
+def test_the_help_of_a_subcommand_shows_its_arguments(site):
+    for usage in "backup restore FILE", "backup save FILE", "members add URL":
+        assert site(usage.rsplit(" ", 1)[0] + " --help").stdout.startswith(f"usage: perun {usage} [flags]\n")
 
 
 def test_a_positional_file_overrides_the_configured_one(site):

@@ -578,6 +578,8 @@ def small_queue(rule):
     rule.publish(*[{}] * 1100)
     worker.process.thaw()
     rule.expect_drops(broker, 1100 - 20 - 1000)
+    rule.cluster.add_connector("mq", "mqtt", {"host": "127.0.0.1", "port": broker.port})
+    assert "type: broker_drops" in rule.cli("describe", "connector", "mq")
 
 
 @scenario
