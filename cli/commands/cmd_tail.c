@@ -37,6 +37,7 @@ struct tail_printer {
     uint64_t shown;
     int exit_code;
     bool is_done;
+    bool is_brief; /* See client_is_brief_for. */
 };
 
 static void on_signal(void *arg, int signal_number UNUSED)
@@ -58,17 +59,21 @@ static void print_output(const struct tail_printer *tail, const struct json *out
     inspect_view_print(&line, stdout);
 }
 
-static void print_notice(struct text event, const struct json *data)
+static void print_notice(const struct tail_printer *tail, struct text event, const struct json *data)
 {
     OWNED(text_builder) line = {0};
     const char *worker = json_text_or(data, "worker_id", ""), *why = json_text_or(data, "why", "");
     uint64_t count = json_u64_or(data, "count", 0);
     text_append_cstr(&line, "perun tail: ");
     if (!text_is(event, "end")) text_append_format(&line, "replica %" PRIu64 ": ", json_u64_or(data, "replica", 0));
-    if (text_is(event, "running"))
+    if (text_is(event, "running") && tail->is_brief)
+        text_append_format(&line, "running, version %" PRIu64, json_u64_or(data, "version", 0));
+    else if (text_is(event, "running"))
         text_append_format(&line, "running on %s, version %" PRIu64, worker, json_u64_or(data, "version", 0));
     else if (text_is(event, "skipped") && count > 0)
         text_append_format(&line, "%" PRIu64 " outputs are not shown: %s", count, why);
+    else if (text_is(event, "skipped") && tail->is_brief)
+        text_append_format(&line, "some outputs may not be shown: %s", why);
     else if (text_is(event, "skipped"))
         text_append_format(&line, "some outputs of %s may not be shown: %s", worker, why);
     else if (text_is(event, "refused"))
@@ -90,7 +95,7 @@ static void on_event(void *arg, struct stream_event *event)
         tail->is_done = ++tail->shown == tail->options->count;
         return;
     }
-    print_notice(event->name, event->data);
+    print_notice(tail, event->name, event->data);
     if (text_is(event->name, "end")) tail->exit_code = EXIT_FAILED;
 }
 
@@ -142,7 +147,10 @@ static int execute(struct client *client, char *const *arguments)
     text_append_format(&path, "/tail?rate=%" PRIu64, options->rate);
     inspect_view_append_parameter(&path, "stream", options->stream);
     inspect_view_append_parameter(&path, "key", options->key);
-    tail = (struct tail_printer){.client = client, .options = options, .server = client->server_index};
+    tail = (struct tail_printer){.client = client, .options = options};
+    int exit_code = client_find_is_brief(client, &tail.is_brief);
+    if (exit_code != EXIT_OK) return exit_code;
+    tail.server = client->server_index;
     net_loop_on_signal(client->loop, on_signal, &tail);
     follow(&tail, text_builder_cstr(&path));
     return tail.exit_code;

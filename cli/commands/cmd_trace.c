@@ -70,6 +70,7 @@ struct trace {
     uint64_t shown, start_ms;
     int exit_code;
     bool is_done;
+    bool is_brief; /* See client_is_brief_for. */
     bool has_gap; /* Some inputs may be missing because a worker or coordinator failed. */
     bool needs_reload; /* The list of pipelines must be reloaded. */
 };
@@ -147,8 +148,10 @@ static void print_header(struct traced *traced)
     OWNED(text_builder) line = {0};
     uint64_t elapsed_ms = clock_monotonic_ms() - traced->start_ms;
     double rate = (double)traced->inputs * 1000 / (double)(elapsed_ms < MEASURE_MS ? MEASURE_MS : elapsed_ms);
-    text_append_format(&line, "%s/%s is running on %s, version %" PRIu64 ", %.*f inputs/s. Press Ctrl-C for a summary.",
-                       traced->trace->group, traced->name, traced->worker, traced->version, rates_decimals(rate), rate);
+    text_append_format(&line, "%s/%s is running", traced->trace->group, traced->name);
+    if (!traced->trace->is_brief) text_append_format(&line, " on %s", traced->worker);
+    text_append_format(&line, ", version %" PRIu64 ", %.*f inputs/s. Press Ctrl-C for a summary.", traced->version,
+                       rates_decimals(rate), rate);
     print_sanitized(&line);
     traced->has_header = true;
 }
@@ -285,7 +288,9 @@ static void add_migration_notice(const struct traced *traced, const struct json 
                *to = json_text_or(move, "worker_id", "");
     if (json_is(json_get(move, "after_ms"), JSON_NUMBER))
         (void)snprintf(after, sizeof after, " after %" PRIu64 " ms", json_u64_or(move, "after_ms", 0));
-    if (strcmp(reason, "lost") == 0)
+    if (traced->trace->is_brief && strcmp(from, to) == 0)
+        add_notice(traced, at, "restarted, version %" PRIu64, json_u64_or(move, "version", 0));
+    else if (strcmp(reason, "lost") == 0)
         add_notice(traced, at, "%s was lost; running on %s%s", from, to, after);
     else if (strcmp(reason, "moved") == 0)
         add_notice(traced, at, "moved from %s; running on %s%s", from, to, after);
@@ -366,6 +371,8 @@ static void on_event(void *arg, struct stream_event *received)
         add_migration_notice(traced, data);
     else if (text_is(event, "waiting"))
         add_notice(traced, NULL, "%s", json_text_or(data, "text", ""));
+    else if (text_is(event, "running") && traced->worker != NULL && trace->is_brief)
+        add_notice(traced, NULL, "running");
     else if (text_is(event, "running") && traced->worker != NULL)
         add_notice(traced, NULL, "running on %s", json_text_or(data, "worker_id", ""));
     if (text_is(event, "running") || text_is(event, "moved")) update_placement(traced, data);
@@ -481,6 +488,7 @@ static int execute(struct client *client, char *const *arguments)
     trace =
         (struct trace){.client = client, .options = options, .group = arguments[0], .start_ms = clock_monotonic_ms()};
     net_loop_on_signal(client->loop, on_signal, &trace);
+    trace.exit_code = client_find_is_brief(client, &trace.is_brief);
     while (trace.exit_code == EXIT_OK && !trace.is_done) {
         trace.needs_reload = false;
         trace.exit_code = find_pipelines(&trace, arguments[1]);

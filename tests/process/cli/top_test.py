@@ -153,7 +153,7 @@ def test_narrow_layout_supports_rates_filter_and_pause(single):
         top.type("p\x1b[B")  # Resume, then select the only visible pipeline.
         top.wait_for("filters/p1 <")
         top.type("\r")
-        top.read_after(b"filters/p1 is running on w1")  # This output comes from `perun trace`.
+        top.read_after(b"filters/p1 is running, version")  # This output comes from `perun trace`.
         top.child.send_signal(signal.SIGINT)
         assert read_until(top.master, b" shown") and top.child.wait(20) == 0
     source.close()

@@ -497,7 +497,7 @@ def test_trace_follows_a_rescale_and_exits_when_the_group_is_deleted(tmp_path):
                 "pipeline-groups/g?wait=9&allow_duplicates=true", {"pipelines": [{"name": "p", "source": program}]}
             )
             assert response.json["status"] == "running"
-            trace.line_with("g/p is running on")
+            trace.line_with("g/p is running, version")
             assert cluster.api().request("DELETE", "pipeline-groups/g").status in (200, 202, 204)
             out, errors = trace.child.communicate(timeout=30)
             assert trace.child.returncode == 1 and "'g'" in errors and "inputs in" in out

@@ -37,8 +37,8 @@ FILE_COMMANDS = {
 # The rest of the command line for each command that takes a name, and a pattern for its output if it found the name.
 NAME_COMMANDS = {
     "describe": ("", r"^pipeline {group}/p"),
-    "tail": ("", "running on w1"),
-    "trace": ("", "running on w1"),
+    "tail": ("", "running, version"),
+    "trace": ("", "running, version"),
     "state": ("", "no state is stored"),
     "simulate": ("p.evt", "SensorReading"),
     "history": ("", "^VERSION"),
@@ -168,9 +168,7 @@ def test_names_from_get_pipelines_work_in_every_command(site, command):
         return [line.split()[0] for line in site("get pipelines").stdout.splitlines()[1:]]
 
     def expect(name, pattern):
-        result = site(
-            f"{command} {name} {rest}", interrupt_after="running on" if command in ("tail", "trace") else None
-        )
+        result = site(f"{command} {name} {rest}", interrupt_after="running" if command in ("tail", "trace") else None)
         if command == "pause":
             site(f"resume {name}")
         assert re.search(pattern, result.stdout, re.M | re.S), result
