@@ -12,6 +12,7 @@ export const state = {
   term: 0,
   quorum: 0,
   tolerated: 0,
+  oneMachine: false,
   pipelines: [],
   byId: new Map(),
   connectors: [],
@@ -26,9 +27,8 @@ export const state = {
 };
 // True if the state is only the last known one.
 export const isStale = () => Boolean(state.downSince || state.staleSince || state.denied);
-// True for one coordinator with one worker. Nodes that are down count too. Nothing can move or fail over on one machine,
-// so the screens omit placement, epochs and elections.
-export const isOneMachine = () => state.members.length === 1 && state.workers.length <= 1;
+// Nothing can move or fail over on one machine, so the screens omit placement, epochs and elections.
+export const isOneMachine = () => state.oneMachine;
 // Returns " on WORKER", or "" on one machine.
 export const onWorker = id => (isOneMachine() ? '' : ` on ${id || 'no worker'}`);
 export const isWorkerDown = w => /unhealthy|dead/.test(w.status);
@@ -67,6 +67,7 @@ function setMembers(members) {
     term: members.term,
     quorum: members.quorum,
     tolerated: members.failures_tolerated,
+    oneMachine: members.one_machine,
     staleSince: members.stale_since || '',
   });
 }
