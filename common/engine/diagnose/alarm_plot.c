@@ -35,7 +35,7 @@ struct series { /* A term can have values of several types. The more frequent ki
 struct alarm_plot {
     struct pipeline *p;
     struct stage *stage;
-    struct bytes_buffer key_memory;
+    struct bytes_buffer key_memory, listed_memory;
     struct key key;
     /* Indexed like the terms. An alarm without a condition has the silence of the key and its limit instead. */
     struct series *series;
@@ -148,9 +148,24 @@ static const struct vm_held *read_terms(const struct alarm_plot *plot, struct ce
     return values;
 }
 
-static bool is_plotted(const struct alarm_plot *plot, struct key key)
+/* `text` is JSON, or else a string without its quotes. */
+static struct key parse_key(struct work *work, struct bytes_buffer *memory, struct text text)
 {
-    return !key_is_set(key) || key_equal(key, plot->key);
+    struct scan_value parsed;
+    bool is_json = scan_document(text, &parsed) == SCAN_OK;
+    return key_of(work, memory, is_json ? value_of_scan(work, &parsed) : value_string(text));
+}
+
+/* JSON has no timestamps or durations, so a key is compared in the form in which it is listed. */
+static bool is_plotted(struct alarm_plot *plot, struct key key)
+{
+    if (!key_is_set(key) || key_equal(key, plot->key)) return true;
+    if (key.data[0] == VALUE_STRING || key.data[0] == VALUE_INT) return false;
+    OWNED(work) work = {.stream = WORK_NO_STREAM, .steps_left = UINT64_MAX};
+    OWNED(text_builder) json = {0};
+    (void)value_append_json(&json, key_value(&work, key),
+                            (struct value_text_limits){.depth = VALUE_DEPTH_MAX, .length = SIZE_MAX});
+    return key_equal(parse_key(&work, &plot->listed_memory, text_builder_view(&json)), plot->key);
 }
 
 void alarm_plot_add_test(struct alarm_plot *plot, struct key key, struct cell *cell, const struct event *event)
@@ -246,7 +261,6 @@ void alarm_plot_write(struct alarm_plot *plot, struct json_writer *w)
 struct alarm_plot *alarm_plot_create(struct pipeline *p, struct text stream, struct text key)
 {
     OWNED(work) work = {.stream = WORK_NO_STREAM, .steps_left = UINT64_MAX};
-    struct scan_value parsed;
     uint32_t at = 0;
     while (at < p->alarms.count && !text_equal(p->alarms.stages[at]->op->type, stream)) at++;
     if (at == p->alarms.count) return NULL;
@@ -254,8 +268,7 @@ struct alarm_plot *alarm_plot_create(struct pipeline *p, struct text stream, str
     plot->p = p;
     plot->stage = p->alarms.stages[at];
     plot->series = mem_zalloc_array(plot->stage->op->alarm->terms_count + SERIES_WITHOUT_TERMS, sizeof *plot->series);
-    plot->key = key_of(&work, &plot->key_memory,
-                       scan_document(key, &parsed) == SCAN_OK ? value_of_scan(&work, &parsed) : value_string(key));
+    plot->key = parse_key(&work, &plot->key_memory, key);
     ((struct alarm_context *)plot->stage->context)->plot = plot;
     return plot;
 }

@@ -146,6 +146,21 @@ def test_transitions_are_listed_once_and_in_order_whichever_fields_the_outputs_h
     assert cluster.api().get("alarms?transitions=true&key=7").json["alarms"][0]["state"] == "removed"
 
 
+def test_keys_that_json_cannot_represent_are_replayed(cluster):
+    keys = {"Time": "timestamp(n)", "Span": "n * 1s", "Parts": "[timestamp(n), {d: n * 1s}, 1.0]"}
+    source = 'stream In = M.from(mq, topic: "typed")\n' + "".join(
+        f'stream {name} = In.partition_by({key}).alarm(when: n > 0).to(mq, topic: "o")\n' for name, key in keys.items()
+    )
+    cluster.api().put("pipelines/g/typed?wait=9", {"source": source}).require_success()
+    wait_until(lambda: cluster.placements_of("g")["typed"]["status"] == "Running")
+    publish(cluster, [{"n": n} for n in (1, 2, 1, 2)], "typed")
+    for alarm in wait_total(cluster, 2 * len(keys), "pipeline=typed")["alarms"]:
+        key = json.dumps(alarm["key"])
+        report = wait_until(lambda: (r := replay(cluster, "typed", alarm["alarm"], key))["inputs"] == 4 and r)
+        assert (report["events"], len(report["transitions"])) == (2, 1), key
+    cluster.api().delete("pipelines/g/typed?wait=9").require_success()
+
+
 def test_a_replay_of_one_key_keeps_its_spikes(cluster):
     rng = random.Random(1)
     own = [{"id": 5, "t": rng.randrange(4000, 6000) / 100, "mode": rng.choice("ab")} for _ in range(4500)]
