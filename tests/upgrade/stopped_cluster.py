@@ -226,6 +226,8 @@ def check_continues(cluster, scenario, sessions):
     client.wait_for(scenario["expected"])
     wait_until(lambda: {status for _, status in cluster.placements().values()} == {"Running"}, what="all pipelines")
     assert cluster.events_of("state_lost") == []
+    events, migrations = (json.dumps(cluster.api().get(f"{path}?limit=1000").json) for path in ("events", "migrations"))
+    assert '"running/window"' in events and "+others" not in events + migrations
     assert not [line for node in cluster.coordinators for line in node.process.lines if " config_warning " in line]
     cluster.shut_down()
     outputs = client.close()

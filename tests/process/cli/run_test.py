@@ -301,6 +301,18 @@ def test_watch_applies_edits_and_keeps_state_through_bad_ones(tmp_path, plant):
         save(site, plant.site / "more/beat.vpl", None, "group more has no files in site and is kept")
 
 
+def test_a_full_audit_file_replaces_the_previous_one(tmp_path, plant):
+    current, previous, limit = plant.site / ".perun/audit.log", plant.site / ".perun/audit.log.1", 64 << 20
+    with RunProcess(tmp_path, "site") as site:
+        wait_until(lambda: "action=group_put" in current.read_text(), what="the events of the start")
+        previous.write_text("oldest\n")
+        os.truncate(current, limit)
+        assert site.api.post("pipeline-groups/site/pause", {}).status == 200
+        assert site.terminate() == 0
+    assert previous.stat().st_size == limit and b"action=group_put" in previous.read_bytes()
+    assert current.read_text().count("action=group_pause") == 1 and current.stat().st_mode & 0o777 == 0o600
+
+
 def test_the_audit_file_has_one_line_for_each_edit_and_read(tmp_path, plant):
     with RunProcess(tmp_path, "site", "--watch") as site:
         save(site, plant.site / "total.vpl", scaled(10), "pipeline total: updated")
