@@ -89,7 +89,8 @@ def trace_invalid_message(cluster, operator):
             source.close()
     operator.wait_for_output("perun get conditions", r"hot +inputs_rejected")
     operator.run("perun get backlogs")
-    assert "g/hot: healthy" in operator.run("perun acknowledge GROUP/PIPELINE", GROUP="g", PIPELINE="hot")
+    for expected in "g/hot: cleared inputs_rejected (1)\ng/hot: healthy\n", "g/hot: healthy\nnothing to clear\n":
+        assert operator.run("perun acknowledge GROUP/PIPELINE", GROUP="g", PIPELINE="hot") == expected
     assert "operators:" in operator.run("perun describe pipeline GROUP/PIPELINE", GROUP="g", PIPELINE="hot")
     for command in "perun trace GROUP/PIPELINE", "perun trace GROUP/PIPELINE --outcome failed,rejected":
         with operator.start(command, GROUP="g", PIPELINE="hot") as tracing:
