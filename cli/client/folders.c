@@ -3,6 +3,7 @@
 
 #include <dirent.h>
 #include <errno.h>
+#include <libgen.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -433,10 +434,12 @@ static void refuse_former_rules(const struct reader *r)
 
 /* ---- Entry points ---- */
 
-int folders_list_specs(const char *folder, struct option_list *out)
+int folders_list_specs(const char *path, struct option_list *out)
 {
     struct file_list files = {0};
-    int rc = list_folder(&files, folder, folder);
+    char *copy = mem_strdup(path);
+    int rc = is_directory(path) ? list_folder(&files, path, path) : list_folder(&files, dirname(copy), NULL);
+    free(copy);
     for (size_t i = 0; i < files.count; i++)
         if (!is_program(files.items[i].path)) option_list_add(out, text_of(files.items[i].path));
     file_list_free(&files);

@@ -16,8 +16,9 @@ struct folders_options {
 
 /* Adds the path to *out or, if it is a folder, the .vpl files in it and its subfolders. Prints any error. */
 MUST_CHECK int folders_list_programs(const char *path, struct option_list *out);
-/* Adds the JSON and YAML files in a folder and its subfolders to *out. Prints any error. */
-MUST_CHECK int folders_list_specs(const char *folder, struct option_list *out);
+/* Adds the JSON and YAML files in a folder and its subfolders to *out or, if the path is a file, those next to it.
+ * Prints any error. */
+MUST_CHECK int folders_list_specs(const char *path, struct option_list *out);
 /* Adds the connectors, groups and rules in the paths to *items. The cluster is consulted for the pipelines of rules.
  *
  * Returns an exit code. Nothing may be applied after an error. A rule or a file in a folder that cannot be used is not

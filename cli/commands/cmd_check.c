@@ -201,6 +201,20 @@ static uint32_t parse_shards(struct text list, char *names[LIMIT_SHARDS_MAX], st
     return count;
 }
 
+/* True for a single path, and for programs in the same folder, such as the result of a shell pattern. */
+static bool has_one_folder(const struct option_rest *rest)
+{
+    const char *first = rest->positional[0], *slash = strrchr(first, '/');
+    size_t length = slash == NULL ? 0 : (size_t)(slash + 1 - first);
+    for (size_t i = 0; i < rest->positional_count && rest->positional_count > 1; i++) {
+        const char *path = rest->positional[i];
+        if (!text_ends_with(text_of(path), ".vpl") || strncmp(path, first, length) != 0 ||
+            strchr(path + length, '/') != NULL)
+            return false;
+    }
+    return true;
+}
+
 static int check_with_connectors(const struct option_rest *rest, const struct check_options *options,
                                  enum vpl_mode mode)
 {
@@ -214,7 +228,7 @@ static int check_with_connectors(const struct option_rest *rest, const struct ch
     if (vpl.shards_count > LIMIT_SHARDS_MAX)
         return command_usage("check", "--shards must define at most %u shards", LIMIT_SHARDS_MAX);
     struct known_connectors_options sources = options->known;
-    if (rest->positional_count == 1) sources.checked = rest->positional[0];
+    if (has_one_folder(rest)) sources.checked = rest->positional[0];
     int exit_code = known_connectors_load(&known, &sources, &vpl);
     const char *brokers = options->known.servers.count > 0 ? text_builder_cstr(&known.brokers) : NULL;
     if (exit_code != EXIT_OK) return exit_code;

@@ -2,6 +2,7 @@
 #include "cli/local/known_connectors.h"
 
 #include <sys/stat.h>
+#include <unistd.h>
 
 #include "cli/client/client.h"
 #include "cli/client/discovery.h"
@@ -122,6 +123,19 @@ static int load_from_folder(struct known_connectors *known, const char *folder)
     return exit_code;
 }
 
+/* The other files may be unrelated to the program, so their errors are only warnings. */
+static void load_from_neighbours(struct known_connectors *known, const char *program)
+{
+    OWNED(option_list) paths = {0};
+    if (access(program, F_OK) != 0 || folders_list_specs(program, &paths) != 0) return;
+    for (size_t i = 0; i < paths.count; i++) {
+        OWNED(text_builder) source = {0}, why = {0};
+        if (read_spec_file(paths.items[i], &source) &&
+            variables_each_document(text_builder_view(&source), paths.items[i], add_document, known, &why) != 0)
+            fprintf(stderr, "perun: warning: the connectors are not read: %s\n", text_builder_cstr(&why));
+    }
+}
+
 static int load_from_path(struct known_connectors *known, const char *path)
 {
     OWNED(text_builder) source = {0};
@@ -168,8 +182,12 @@ int known_connectors_load(struct known_connectors *out, const struct known_conne
     int exit_code = EXIT_OK;
     *out = (struct known_connectors){0};
     if (options->file != NULL) exit_code = load_from_path(out, options->file);
-    if (options->file == NULL && options->servers.count == 0 && options->checked != NULL && is_folder(options->checked))
-        exit_code = load_from_folder(out, options->checked);
+    if (options->file == NULL && options->servers.count == 0 && options->checked != NULL) {
+        if (is_folder(options->checked))
+            exit_code = load_from_folder(out, options->checked);
+        else
+            load_from_neighbours(out, options->checked);
+    }
     if (exit_code == EXIT_OK && options->servers.count > 0) exit_code = load_from_cluster(out, options);
     vpl->connectors = out->items;
     vpl->connectors_count = out->count;

@@ -13,7 +13,7 @@ struct known_connectors_options { /* Values of the flags in known_connectors.def
     char *tls_ca_cert;
     char *tls_client_cert;
     char *tls_client_key;
-    const char *checked; /* Not a flag. If it is a folder, its connectors are the default. May be NULL. */
+    const char *checked; /* Not a flag. The connectors in this folder, or next to this file, are the default. */
 };
 
 struct known_connectors {

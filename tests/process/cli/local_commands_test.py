@@ -71,7 +71,8 @@ def test_check_shows_each_error_with_its_line_and_a_caret(tmp_path):
 
 
 def test_check_and_simulate_read_connectors_from_a_file(tmp_path):
-    program, known = tmp_path / "p.vpl", tmp_path / "known.json"
+    (tmp_path / "other").mkdir()
+    program, known = tmp_path / "p.vpl", tmp_path / "other/known.json"
     program.write_text('stream A = E.from(plant, topic: "in/+").to(plant)\n')
     known.write_text(
         '{"connectors":[{"name":"plant","connector_type":"mqtt","params":{"host":"b1","port":1883,"topic":"out"}}]}'
@@ -100,7 +101,8 @@ def test_check_reads_the_connectors_of_a_folder(tmp_path):
     (tmp_path / "plant.yaml").write_text(spec % "plant")
     assert b"W033: connector `office` is not declared" in perun("check", tmp_path).stderr
     (tmp_path / "office.yaml").write_text(spec % "office")
-    for argv in [tmp_path], [tmp_path / "p.vpl", "--connectors", tmp_path]:
+    program = tmp_path / "p.vpl"
+    for argv in [tmp_path], [program], [program, program], [program, "--connectors", tmp_path]:
         result = perun("check", "-o", "json", *argv)
         assert result.stderr == b"" and b'"sink":"office:out","guarantee":"at least once"' in result.stdout, result
     for wrong, message in [
