@@ -254,9 +254,11 @@ TEST(only_a_synced_journal_allocates_its_padding)
         char directory[] = "/tmp/perun-journal-XXXXXX";
         struct journal_file *file = is_synced ? create_synced(directory) : create(directory);
         for (off_t size = EXTENT_BYTES; size <= 2 * EXTENT_BYTES; size += EXTENT_BYTES) {
-            struct stat info;
-            CHECK(append(file, size == EXTENT_BYTES ? BLOCK_BYTES : EXTENT_BYTES) && fstat(file->fd, &info) == 0);
-            CHECK(info.st_size == size && (info.st_blocks * 512 >= size) == is_synced);
+            struct statx info;
+            CHECK(append(file, size == EXTENT_BYTES ? BLOCK_BYTES : EXTENT_BYTES));
+            /* A FUSE file system, as in some containers, would otherwise return a cached number of blocks. */
+            CHECK(statx(file->fd, "", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, STATX_SIZE | STATX_BLOCKS, &info) == 0);
+            CHECK((off_t)info.stx_size == size && ((off_t)info.stx_blocks * 512 >= size) == is_synced);
         }
         destroy(file, directory);
     }
