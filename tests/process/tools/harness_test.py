@@ -1,12 +1,15 @@
 """Tests that the harness stays reliable when its threads are delayed on a busy machine."""
 import queue
 import socket
+import subprocess
+import sys
 import threading
 
 import pytest
 
 from tests.harness.broker import Bridge
-from tests.harness.process import Process, WaitTimeout
+from tests.harness.process import ROOT, Process, WaitTimeout
+from tests.run import CORE_FILES
 
 STARVED_S = 1.5  # Longer than the 1 s after which wait_line() may give up on an exited process.
 
@@ -49,3 +52,11 @@ def test_bridge_delivers_pending_data_from_a_closed_peer():
             may_pass.set()
             assert client.recv(100) == b"last words" and client.recv(100) == b""
         bridge.cut()
+
+
+def test_core_tests_import_no_package_that_only_the_other_suites_install():
+    modules = [f"tests.{suite}.{name.replace('/', '.')}_test" for suite, names in CORE_FILES.items() for name in names]
+    others = ["psycopg2", "cbor2", "msgpack", "google.protobuf", "confluent_kafka", "requests"]
+    script = f"import sys; sys.modules.update(dict.fromkeys({others})); import {', '.join(modules)}"
+    result = subprocess.run([sys.executable, "-Bc", script], cwd=ROOT, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
