@@ -15,8 +15,8 @@
 #endif
 /* Environment variables limit how often each fault can occur. WITHOUT gives the number of a rule to disable. */
 c_decl { \#include <stdlib.h>
-         static unsigned char option(const char *name) { const char *value = getenv(name); return value == NULL ? 0 :
-  atoi(value); } } te inputs; /* Number of inputs, at most INPUTS. */
+         static unsigned char option(const char *name) { const char *value = getenv(name); return value == NULL ? 0 : atoi(value); } }
+byte inputs; /* Number of inputs, at most INPUTS. */
 byte crashes; /* Remaining worker crashes. */
 byte suspicions; /* How many more times the coordinators may wrongly declare a worker failed. */
 byte disconnects; /* Remaining failures of a connection to the broker or the standby. */
@@ -24,9 +24,9 @@ byte outages; /* Remaining outages of all coordinators. */
 byte updates; /* Remaining program updates. The existing standby does not replicate the new version. */
 byte without;
 inline read_options() {
-    c_code { now.inputs = option("INPUTS"); now.crashes = option("CRASHES"); now.suspicions = option("SUSPICIONS");
-  now.disconnects = option("DISCONNECTS");  now.outages = option("OUTAGES"); now.updates = option("UPDATES");
-  now.without = option("WITHOUT"); } 
+    c_code { now.inputs = option("INPUTS"); now.crashes = option("CRASHES"); now.suspicions = option("SUSPICIONS"); now.disconnects = option("DISCONNECTS"); 
+             now.outages = option("OUTAGES"); now.updates = option("UPDATES"); now.without = option("WITHOUT"); }
+}
 /* An output is deferred until the standby has confirmed its input. */
 #define RULE_DEFER_OUTPUT (without != 1)
 /* PUBACK is deferred until the standby has confirmed the input. */
@@ -55,9 +55,9 @@ inline read_options() {
 #define NO_WORKER WORKERS
 #define at(x, n) ((x) * INPUTS + (n))
 
-mtype = { PUBLISH, PUBREL, PUBACK, INPUT_STATE, INPUT_MESSAGE, INPUT_SETTLED, INPUT_PING, DEFERRED_CONNECTION,
-DEFERRED_OUTPUT, DEFERRED_RELEASE, DEFERRED_ACK, DEFERRED_DUPLICATE_ACK }; #define REPLICATION_NONE 0 /* The values of
-enum replication_phase. Connecting takes no time in this model. */ #define REPLICATION_WAITING 1
+mtype = { PUBLISH, PUBREL, PUBACK, INPUT_STATE, INPUT_MESSAGE, INPUT_SETTLED, INPUT_PING, DEFERRED_CONNECTION, DEFERRED_OUTPUT, DEFERRED_RELEASE, DEFERRED_ACK, DEFERRED_DUPLICATE_ACK };
+#define REPLICATION_NONE 0 /* The values of enum replication_phase. Connecting takes no time in this model. */
+#define REPLICATION_WAITING 1
 #define REPLICATION_COPYING 2
 #define REPLICATION_JOINING 3
 #define REPLICATION_IN_SYNC 4
@@ -107,9 +107,9 @@ byte i, k, after, w; bit v; mtype kind; /* Scratch variables, reset to zero afte
 inline drain(channel) { do :: nempty(channel) -> channel?kind, i, v :: empty(channel) -> break od }
 
 /* ---- Outgoing packets ---- */
-inline write(x, message_type, n, content) { if :: IS_CONNECTED(x) && (message_type == PUBACK || !is_muted[x]) ->
-wire!message_type, n, content :: else fi } inline publish(x, n) { published[x] = n + 1; write(x, PUBLISH, n, value[at(x,
-n)]) } inline release_output(x, n) { released[x] = n + 1; write(x, PUBREL, n, 0) }
+inline write(x, message_type, n, content) { if :: IS_CONNECTED(x) && (message_type == PUBACK || !is_muted[x]) -> wire!message_type, n, content :: else fi }
+inline publish(x, n) { published[x] = n + 1; write(x, PUBLISH, n, value[at(x, n)]) }
+inline release_output(x, n) { released[x] = n + 1; write(x, PUBREL, n, 0) }
 inline resend(x) {
     is_muted[x] = 0;
     w = unreleased_from[x]; unreleased_from[x] = 0;
@@ -136,8 +136,7 @@ inline release_deferred(x, until) {
     :: empty(deferred[x]) -> break
     od
 }
-inline replicate(x, message_type, n, content) { sent[x]++; if :: IS_REPLICATING(x) -> records[x]!message_type, n,
-content :: else fi }
+inline replicate(x, message_type, n, content) { sent[x]++; if :: IS_REPLICATING(x) -> records[x]!message_type, n, content :: else fi }
 
 /* ---- Data path of the primary ---- */
 inline process_input(x) {
@@ -147,23 +146,23 @@ inline process_input(x) {
     assert(i <= processed[x]); /* No acknowledged input may be missing from the state. */
     if
     :: i < processed[x] -> /* The deduplication window recognizes a redelivered input. */
-        if :: IS_DEFERRING(x) && (acked[x] < sent[x] || !RULE_DUPLICATE_ACK) -> deferred[x]!DEFERRED_DUPLICATE_ACK, i,
-  sent[x] :: else -> write(x, PUBACK, i, 0) fi :: else ->
+        if :: IS_DEFERRING(x) && (acked[x] < sent[x] || !RULE_DUPLICATE_ACK) -> deferred[x]!DEFERRED_DUPLICATE_ACK, i, sent[x] :: else -> write(x, PUBACK, i, 0) fi
+    :: else ->
         if :: v = 0 :: v = 1 fi;
         replicate(x, INPUT_MESSAGE, i, v);
         value[at(x, i)] = v;
         processed[x]++;
-        if :: IS_DEFERRING(x) && RULE_DEFER_OUTPUT -> deferred[x]!DEFERRED_OUTPUT, i, sent[x] :: else -> publish(x, i)
-  fi; if :: IS_DEFERRING(x) && RULE_DEFER_ACK -> deferred[x]!DEFERRED_ACK, i, sent[x] :: else -> write(x, PUBACK, i, 0)
-  fi fi
+        if :: IS_DEFERRING(x) && RULE_DEFER_OUTPUT -> deferred[x]!DEFERRED_OUTPUT, i, sent[x] :: else -> publish(x, i) fi;
+        if :: IS_DEFERRING(x) && RULE_DEFER_ACK -> deferred[x]!DEFERRED_ACK, i, sent[x] :: else -> write(x, PUBACK, i, 0) fi
+    fi
 }
 inline settle_output(x) { /* Handles PUBREC. The broker has stored the output and delivers it after PUBREL. */
     i = settled[x];
     settled[x]++;
     printf("%d receives PUBREC for output %d\n", x, i);
     replicate(x, INPUT_SETTLED, i, released[x] > 0 && (outputs_delivered > 0 || !RULE_COMPLETED));
-    if :: IS_DEFERRING(x) && RULE_DEFER_RELEASE -> deferred[x]!DEFERRED_RELEASE, i, sent[x] :: else -> release_output(x,
-  i) fi 
+    if :: IS_DEFERRING(x) && RULE_DEFER_RELEASE -> deferred[x]!DEFERRED_RELEASE, i, sent[x] :: else -> release_output(x, i) fi
+}
 inline connect(x) {
     printf("%d connects\n", x);
     drain(wire); /* The broker disconnects the session's previous client. */
@@ -174,12 +173,12 @@ inline connect(x) {
     outputs_received = 0;
     w = len(deferred[x]); /* Drop deferred acknowledgements, which are valid only on the old connection. */
     do
-    :: w > 0 -> deferred[x]?kind, k, after; w--; if :: kind == DEFERRED_OUTPUT || kind == DEFERRED_RELEASE ->
-  deferred[x]!kind, k, after :: else fi :: else -> break
+    :: w > 0 -> deferred[x]?kind, k, after; w--; if :: kind == DEFERRED_OUTPUT || kind == DEFERRED_RELEASE -> deferred[x]!kind, k, after :: else fi
+    :: else -> break
     od;
     if
-    :: IS_DEFERRING(x) && RULE_PING -> is_muted[x] = 1; replicate(x, INPUT_PING, 0, 0); deferred[x]!DEFERRED_CONNECTION,
-  0, sent[x] :: else -> resend(x)
+    :: IS_DEFERRING(x) && RULE_PING -> is_muted[x] = 1; replicate(x, INPUT_PING, 0, 0); deferred[x]!DEFERRED_CONNECTION, 0, sent[x]
+    :: else -> resend(x)
     fi
 }
 
@@ -221,22 +220,22 @@ inline on_standby_ack(x) {
     printf("%d receives confirmation of %d of %d records\n", x, acked[x], sent[x]);
     release_deferred(x, acked[x]);
     if :: phase[x] == REPLICATION_COPYING -> phase[x] = REPLICATION_JOINING; joined_at[x] = sent[x] :: else fi;
-    if :: phase[x] == REPLICATION_JOINING && (acked[x] >= joined_at[x] || !RULE_JOINING) -> phase[x] =
-  REPLICATION_IN_SYNC; reports_in_sync[x] = 1 :: else fi 
+    if :: phase[x] == REPLICATION_JOINING && (acked[x] >= joined_at[x] || !RULE_JOINING) -> phase[x] = REPLICATION_IN_SYNC; reports_in_sync[x] = 1 :: else fi
+}
 inline fail_link(x) {
     printf("%d loses the link to its standby\n", x);
     if
-    :: phase[x] == REPLICATION_IN_SYNC && RULE_LOST -> phase[x] = REPLICATION_LOST; reports_in_sync[x] = 0;
-  reports_lost[x] = 1 :: else -> phase[x] = REPLICATION_WAITING; release_deferred(x, 255)
+    :: phase[x] == REPLICATION_IN_SYNC && RULE_LOST -> phase[x] = REPLICATION_LOST; reports_in_sync[x] = 0; reports_lost[x] = 1
+    :: else -> phase[x] = REPLICATION_WAITING; release_deferred(x, 255)
     fi
 }
 
 /* ---- Assignments (workers receive the latest control state after an arbitrary delay) ---- */
 inline close(x) {
-    phase[x] = REPLICATION_NONE; primary_of[x] = NO_WORKER; may_connect[x] = 0; is_muted[x] = 0; replication_epoch[x] =
-  0; reports_in_sync[x] = 0; reports_lost[x] = 0; published[x] = 0; released[x] = 0; sent[x] = 0; acked[x] = 0;
-  joined_at[x] = 0; standby_ack[x] = 0; applied[x] = 0; do :: nempty(deferred[x]) -> deferred[x]?kind, k, after ::
-  empty(deferred[x]) -> break od 
+    phase[x] = REPLICATION_NONE; primary_of[x] = NO_WORKER; may_connect[x] = 0; is_muted[x] = 0; replication_epoch[x] = 0; reports_in_sync[x] = 0; reports_lost[x] = 0;
+    published[x] = 0; released[x] = 0; sent[x] = 0; acked[x] = 0; joined_at[x] = 0; standby_ack[x] = 0; applied[x] = 0;
+    do :: nempty(deferred[x]) -> deferred[x]?kind, k, after :: empty(deferred[x]) -> break od
+}
 inline discard_state(x) {
     close(x);
     role[x] = STOPPED; processed[x] = 0; settled[x] = 0; unreleased_from[x] = 0;
@@ -257,8 +256,8 @@ inline resume_alone(x) { /* The primary stops waiting for the coordinators. */
 }
 inline start_primary(x) { /* Makes worker x the primary. It publishes its pending outputs after connecting. */
     printf("%d takes over\n", x);
-    role[x] = PRIMARY; replication_epoch[x] = 0; primary_of[x] = NO_WORKER; published[x] = processed[x]; released[x] =
-  settled[x]; may_connect[x] = 1 
+    role[x] = PRIMARY; replication_epoch[x] = 0; primary_of[x] = NO_WORKER; published[x] = processed[x]; released[x] = settled[x]; may_connect[x] = 1
+}
 inline stop(x) { printf("%d discards its state\n", x); discard_state(x); if :: session == x -> is_up = 0 :: else fi }
 
 #define STANDBY_EPOCH   (standby == NO_WORKER -> 0 : epoch)
@@ -266,8 +265,7 @@ inline stop(x) { printf("%d discards its state\n", x); discard_state(x); if :: s
 #define IS_FREE(x)      (!is_dead[x] && current != (x))
 #define HAS_STANDBY(x)  (primary_of[0] == x || primary_of[1] == x || primary_of[WORKERS - 1] == x)
 #define IS_LOSS_REPORTED(x)     (!reports_lost[x])
-#define CAN_PRIMARY_REPORT  (!is_outage && !is_dead[current] && role[current] == PRIMARY && standby != NO_WORKER &&
-replication_epoch[current] == epoch)
+#define CAN_PRIMARY_REPORT  (!is_outage && !is_dead[current] && role[current] == PRIMARY && standby != NO_WORKER && replication_epoch[current] == epoch)
 
 
 #define me _pid /* The process id is also the worker's index. */
@@ -276,36 +274,36 @@ end:
     do
     /* Apply assignments from the coordinators. */
     :: atomic { !is_dead[me] && role[me] == STANDBY && current == me && !is_outage -> start_primary(me); CLEAR_SCRATCH }
-    :: atomic { !is_dead[me] && role[me] == PRIMARY && current == me && !is_outage && replication_epoch[me] !=
-  STANDBY_EPOCH -> set_standby(me); CLEAR_SCRATCH } :: atomic { !is_dead[me] && standby == me && !is_outage && (role[me]
-  != STANDBY || replication_epoch[me] != epoch) -> stop(me); role[me] = STANDBY; replication_epoch[me] = epoch;
-  CLEAR_SCRATCH } :: atomic { !is_dead[me] && role[me] != STOPPED && !is_outage && current != me && standby != me ->
-  stop(me); CLEAR_SCRATCH } /* Communicate with the broker. */
-    :: atomic { !is_dead[me] && role[me] == PRIMARY && !IS_CONNECTED(me) && (may_connect[me] || (current == me &&
-  !is_outage)) -> connect(me); CLEAR_SCRATCH } :: atomic { !is_dead[me] && role[me] == PRIMARY && !IS_CONNECTED(me) &&
-  !may_connect[me] && current == me && !is_outage -> may_connect[me] = 1 } :: atomic { IS_CONNECTED(me) && inputs_sent <
-  inputs -> process_input(me); CLEAR_SCRATCH } :: atomic { IS_CONNECTED(me) && settled[me] < outputs_received ->
-  settle_output(me); CLEAR_SCRATCH } :: atomic { IS_CONNECTED(me) && disconnects > 0 -> printf("%d loses its broker
-  connection\n", me); disconnects--; is_up = 0 } /* Replicate to the standby. */
-    :: atomic { !is_dead[me] && phase[me] == REPLICATION_WAITING && (IS_STANDBY_READY(0) || IS_STANDBY_READY(1) ||
-  IS_STANDBY_READY(WORKERS - 1)) -> if :: IS_STANDBY_READY(0) -> k = 0 :: IS_STANDBY_READY(1) -> k = 1 ::
-  IS_STANDBY_READY(WORKERS - 1) -> k = WORKERS - 1 fi; send_snapshot(me, k);
+    :: atomic { !is_dead[me] && role[me] == PRIMARY && current == me && !is_outage && replication_epoch[me] != STANDBY_EPOCH -> set_standby(me); CLEAR_SCRATCH }
+    :: atomic { !is_dead[me] && standby == me && !is_outage && (role[me] != STANDBY || replication_epoch[me] != epoch) ->
+        stop(me); role[me] = STANDBY; replication_epoch[me] = epoch; CLEAR_SCRATCH }
+    :: atomic { !is_dead[me] && role[me] != STOPPED && !is_outage && current != me && standby != me -> stop(me); CLEAR_SCRATCH }
+    /* Communicate with the broker. */
+    :: atomic { !is_dead[me] && role[me] == PRIMARY && !IS_CONNECTED(me) && (may_connect[me] || (current == me && !is_outage)) -> connect(me); CLEAR_SCRATCH }
+    :: atomic { !is_dead[me] && role[me] == PRIMARY && !IS_CONNECTED(me) && !may_connect[me] && current == me && !is_outage -> may_connect[me] = 1 }
+    :: atomic { IS_CONNECTED(me) && inputs_sent < inputs -> process_input(me); CLEAR_SCRATCH }
+    :: atomic { IS_CONNECTED(me) && settled[me] < outputs_received -> settle_output(me); CLEAR_SCRATCH }
+    :: atomic { IS_CONNECTED(me) && disconnects > 0 -> printf("%d loses its broker connection\n", me); disconnects--; is_up = 0 }
+    /* Replicate to the standby. */
+    :: atomic { !is_dead[me] && phase[me] == REPLICATION_WAITING && (IS_STANDBY_READY(0) || IS_STANDBY_READY(1) || IS_STANDBY_READY(WORKERS - 1)) ->
+        if :: IS_STANDBY_READY(0) -> k = 0 :: IS_STANDBY_READY(1) -> k = 1 :: IS_STANDBY_READY(WORKERS - 1) -> k = WORKERS - 1 fi;
+        send_snapshot(me, k);
         CLEAR_SCRATCH }
     :: atomic { !is_dead[me] && IS_REPLICATING(me) && standby_ack[me] > acked[me] -> on_standby_ack(me); CLEAR_SCRATCH }
     :: atomic { !is_dead[me] && IS_REPLICATING(me) && !HAS_STANDBY(me) -> fail_link(me); CLEAR_SCRATCH }
-    :: atomic { !is_dead[me] && IS_REPLICATING(me) && HAS_STANDBY(me) && disconnects > 0 -> disconnects--;
-  fail_link(me); CLEAR_SCRATCH } :: atomic { !is_dead[me] && phase[me] == REPLICATION_LOST && !RULE_ALONE ->
-  resume_alone(me); CLEAR_SCRATCH } /* An update is ready, so replication to the old standby must end. With RULE_UPDATE,
-  set_standby ends it later. */ :: atomic { !is_dead[me] && phase[me] == REPLICATION_IN_SYNC && updates > 0 ->
+    :: atomic { !is_dead[me] && IS_REPLICATING(me) && HAS_STANDBY(me) && disconnects > 0 -> disconnects--; fail_link(me); CLEAR_SCRATCH }
+    :: atomic { !is_dead[me] && phase[me] == REPLICATION_LOST && !RULE_ALONE -> resume_alone(me); CLEAR_SCRATCH }
+    /* An update is ready, so replication to the old standby must end. With RULE_UPDATE, set_standby ends it later. */
+    :: atomic { !is_dead[me] && phase[me] == REPLICATION_IN_SYNC && updates > 0 ->
         printf("the update of %d is ready\n", me); updates--; reports_in_sync[me] = 0; reports_lost[me] = 1;
         if :: RULE_UPDATE :: else -> phase[me] = REPLICATION_NONE; release_deferred(me, 255) fi;
         CLEAR_SCRATCH }
     /* As a standby, apply the next record. */
-    :: atomic { !is_dead[me] && role[me] == STANDBY && primary_of[me] != NO_WORKER && nempty(records[primary_of[me]]) ->
-  apply_record(me); CLEAR_SCRATCH } /* Crash, provided that another worker still has the state. */
+    :: atomic { !is_dead[me] && role[me] == STANDBY && primary_of[me] != NO_WORKER && nempty(records[primary_of[me]]) -> apply_record(me); CLEAR_SCRATCH }
+    /* Crash, provided that another worker still has the state. */
     :: atomic { !is_dead[me] && crashes > 0 &&
-                (me == current -> is_in_sync && !is_dead[standby] && IS_LOSS_REPORTED(me) : me != standby ||
-  !is_dead[current]) -> printf("%d crashes\n", me); crashes--; discard_state(me); is_dead[me] = 1; CLEAR_SCRATCH }
+                (me == current -> is_in_sync && !is_dead[standby] && IS_LOSS_REPORTED(me) : me != standby || !is_dead[current]) ->
+        printf("%d crashes\n", me); crashes--; discard_state(me); is_dead[me] = 1; CLEAR_SCRATCH }
     od
 }
 
@@ -336,13 +334,13 @@ end:
     /* Assign a standby. */
     :: atomic { !is_outage && standby == NO_WORKER && role[current] == PRIMARY && !may_connect[current] &&
                 (IS_FREE(0) || IS_FREE(1) || IS_FREE(WORKERS - 1)) ->
-        if :: IS_FREE(0) -> standby = 0 :: IS_FREE(1) -> standby = 1 :: IS_FREE(WORKERS - 1) -> standby = WORKERS - 1
-  fi; epoch++;
+        if :: IS_FREE(0) -> standby = 0 :: IS_FREE(1) -> standby = 1 :: IS_FREE(WORKERS - 1) -> standby = WORKERS - 1 fi;
+        epoch++;
         printf("log: %d is the standby\n", standby) }
     /* Remove a standby that the primary has reported as lost. */
-    :: atomic { CAN_PRIMARY_REPORT && reports_lost[current] -> printf("log: the standby is lost\n"); standby =
-  NO_WORKER; is_in_sync = 0 } :: atomic { CAN_PRIMARY_REPORT && reports_in_sync[current] && !is_in_sync -> printf("log:
-  the standby is in sync\n"); is_in_sync = 1 } /* Promote the standby. */
+    :: atomic { CAN_PRIMARY_REPORT && reports_lost[current] -> printf("log: the standby is lost\n"); standby = NO_WORKER; is_in_sync = 0 }
+    :: atomic { CAN_PRIMARY_REPORT && reports_in_sync[current] && !is_in_sync -> printf("log: the standby is in sync\n"); is_in_sync = 1 }
+    /* Promote the standby. */
     :: atomic { !is_outage && standby != NO_WORKER && (is_in_sync || !RULE_IN_SYNC) && !is_dead[standby] &&
                 (is_dead[current] || suspicions > 0) ->
         if :: is_dead[current] :: else -> suspicions-- fi;
