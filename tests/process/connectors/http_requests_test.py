@@ -196,9 +196,11 @@ def test_each_key_stays_in_order_through_a_takeover(scene):
     before = wait_events(server, 385)
     server.respond = lambda request: 200
     scene.kill_primary()
-    after = wait_events(server, 385 + 300)[385:]
+    # The standby repeats all outputs from the blocked one on, and any whose delivery had not been replicated yet.
+    first = min(event["seq"] for event in wait_events(server, 385 + 300)[385:])
+    after = wait_events(server, 385 + 400 - first)[385:]
     assert by_key(before) == by_key(e for e in events if e["id"] != 0 or e["seq"] < 100)
-    assert by_key(after) == by_key(events[100:])
+    assert first <= 100 and by_key(after) == by_key(events[first:])
 
 
 def forbid_left(request):
