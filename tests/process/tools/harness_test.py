@@ -57,6 +57,7 @@ def test_bridge_delivers_pending_data_from_a_closed_peer():
 def test_core_tests_import_no_package_that_only_the_other_suites_install():
     modules = [f"tests.{suite}.{name.replace('/', '.')}_test" for suite, names in CORE_FILES.items() for name in names]
     others = ["psycopg2", "cbor2", "msgpack", "google.protobuf", "confluent_kafka", "requests"]
-    script = f"import sys; sys.modules.update(dict.fromkeys({others})); import {', '.join(modules)}"
+    script = f"import sys; sys.modules.update(dict.fromkeys({others})); sys.path.append('tests/api')\n"
+    script += f"import {', '.join(modules)}"
     result = subprocess.run([sys.executable, "-Bc", script], cwd=ROOT, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stderr
