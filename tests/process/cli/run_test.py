@@ -6,7 +6,6 @@ import json
 import os
 import pathlib
 import re
-import shutil
 import signal
 import socket
 import ssl
@@ -21,7 +20,7 @@ from tests.harness.cluster import RELAXED_PINGS, Broker, binary
 from tests.harness.http import Api
 from tests.harness.load import Source, new_client
 from tests.harness.preload import faulty_sin
-from tests.harness.process import Process, free_port, on_small_disk, wait_until
+from tests.harness.process import Process, free_port, wait_until
 from tests.harness.run_process import RunProcess
 from tests.harness.stateful import PROGRAM, RATE, Results, cut_power, differences, finish
 
@@ -197,29 +196,6 @@ def test_results_are_exact_across_crashes_and_a_power_failure(tmp_path, plant):
         expected = finish(source, results)
         assert differences(results.results, expected) == []
         assert not [line for line in site.lines if "state reset" in line]
-
-
-def test_disk_that_fills_while_the_journal_grows_damages_no_record(tmp_path, plant):
-    connector = f'connector mq = mqtt(host: "127.0.0.1", port: {plant.broker.port}, qos: 2)'
-    (tmp_path / "p.vpl").write_text(connector + PROGRAM)
-    results, site = Results(plant.broker.port, qos=2), RunProcess(tmp_path, "p.vpl", "--state-dir", "state")
-    (tmp_path / "state").mkdir()
-    site.argv[:0] = on_small_disk(tmp_path / "state/worker")
-    with site:
-        source = Source(plant.broker.port, ["in/0"]).publish(5)
-        assert results.wait_distinct(1)
-        disk = pathlib.Path(f"/proc/{site.pid}/root{tmp_path}/state/worker")
-        # The free space ends within the zeros of the journal's second extent.
-        (disk / "ballast").write_bytes(bytes(shutil.disk_usage(disk).free - 20480))
-        source.publish(900).wait_acked()
-        site.wait_line("No space left on device")
-        since = len(site.lines)
-        os.kill(site.worker_pid, signal.SIGKILL)
-        site.wait_line("No space left on device", 60, site.lines.index(site.wait_line("restarting it", 60, since)))
-        (disk / "ballast").unlink()
-        expected = finish(source, results)
-        assert differences(results.results, expected) == []
-        assert not list(disk.glob("*.aside-*")) and not any("state reset" in line for line in site.lines)
 
 
 def test_watch_applies_edits_and_keeps_state_through_bad_ones(tmp_path, plant):

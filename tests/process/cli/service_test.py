@@ -204,3 +204,26 @@ def test_a_full_disk_at_the_final_snapshot_loses_nothing(tmp_path, plant):
         (disk / "ballast").unlink()
         site.wait_line("Press Ctrl-C", 60, since)
         assert plant.add_one() == 2 and site.api.get("pipeline-groups/g").status == 200
+
+
+def test_disk_that_fills_while_the_journal_grows_damages_no_record(tmp_path, plant):
+    connector = f'connector mq = mqtt(host: "127.0.0.1", port: {plant.broker.port}, qos: 2)'
+    (tmp_path / "p.vpl").write_text(connector + PROGRAM)
+    results, site = Results(plant.broker.port, qos=2), RunProcess(tmp_path, "p.vpl", "--state-dir", "state")
+    (tmp_path / "state").mkdir()
+    site.argv[:0] = on_small_disk(tmp_path / "state/worker")
+    with site:
+        source = Source(plant.broker.port, ["in/0"]).publish(5)
+        assert results.wait_distinct(1)
+        disk = pathlib.Path(f"/proc/{site.pid}/root{tmp_path}/state/worker")
+        # The free space ends within the zeros of the journal's second extent.
+        (disk / "ballast").write_bytes(bytes(shutil.disk_usage(disk).free - 20480))
+        source.publish(900).wait_acked()
+        site.wait_line("No space left on device")
+        since = len(site.lines)
+        os.kill(site.worker_pid, signal.SIGKILL)
+        site.wait_line("No space left on device", 60, site.lines.index(site.wait_line("restarting it", 60, since)))
+        (disk / "ballast").unlink()
+        expected = finish(source, results)
+        assert differences(results.results, expected) == []
+        assert not list(disk.glob("*.aside-*")) and not any("state reset" in line for line in site.lines)
