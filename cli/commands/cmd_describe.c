@@ -3,6 +3,7 @@
 
 #include "cli/client/history.h"
 #include "cli/core/pipeline_name.h"
+#include "cli/ui/screen.h"
 #include "cli/ui/table.h"
 #include "common/base/mem.h"
 
@@ -40,6 +41,18 @@ static bool is_cluster_field(const char *name)
     return false;
 }
 
+/* Control characters are also escaped in a pipe, which may lead to a pager. Further lines are indented, so that they
+ * cannot pass for fields. */
+static void print_text(struct text text, int indent)
+{
+    OWNED(text_builder) safe = {0};
+    struct text line, rest;
+    screen_append_sanitized(&safe, text, true);
+    for (text = text_builder_view(&safe); text_cut(text, '\n', &line, &rest); text = rest)
+        printf("%.*s\n%*s", TEXT_ARGS(line), rest.length == 0 ? 0 : indent, "");
+    printf("%.*s", TEXT_ARGS(text));
+}
+
 static void print_value(const struct json *value, int indent, bool is_brief)
 {
     if (!json_is(value, JSON_OBJECT) && !json_is(value, JSON_ARRAY)) {
@@ -50,7 +63,9 @@ static void print_value(const struct json *value, int indent, bool is_brief)
             text_append(&text, string);
         else
             json_put_value(&w, value);
-        printf(" %s\n", text_builder_cstr(&text));
+        printf(" ");
+        print_text(text_builder_view(&text), indent);
+        printf("\n");
         text_builder_free(&text);
         return;
     }
@@ -59,7 +74,8 @@ static void print_value(const struct json *value, int indent, bool is_brief)
     for (const struct json *field = json_first(value); field != NULL; field = json_next(field)) {
         const char *name = json_is(value, JSON_OBJECT) ? json_key(field) : "-";
         if (is_operator_field(name) || (is_brief && is_cluster_field(name))) continue;
-        printf("%*s%s", indent, "", is_brief && strcmp(name, "placements") == 0 ? "pipelines" : name);
+        printf("%*s", indent, "");
+        print_text(text_of(is_brief && strcmp(name, "placements") == 0 ? "pipelines" : name), indent + 2);
         if (json_is(value, JSON_OBJECT)) printf(":");
         print_value(field, indent + 2, is_brief && !is_user_data(name));
     }

@@ -58,8 +58,7 @@ size_t screen_fit(struct text text, size_t columns, size_t *used)
     return at;
 }
 
-/* Appends a sanitized copy of `text`. Tabs and line endings are preserved if keep_whitespace is set. */
-static void append_sanitized(struct text_builder *out, struct text text, bool keep_whitespace)
+void screen_append_sanitized(struct text_builder *out, struct text text, bool keep_whitespace)
 {
     char escaped[TEXT_ESCAPED_BYTES];
     for (size_t at = 0, bytes; at < text.length; at += bytes == 0 ? 1 : bytes) {
@@ -80,7 +79,7 @@ void screen_sanitize(struct text_builder *line)
 {
     OWNED(text_builder) original = *line;
     *line = (struct text_builder){0};
-    append_sanitized(line, text_builder_view(&original), false);
+    screen_append_sanitized(line, text_builder_view(&original), false);
 }
 
 /* ---- Sanitizing wrappers for stdout and stderr ---- */
@@ -120,7 +119,7 @@ static ssize_t write_sanitized(void *arg, const char *data, size_t length)
     size_t whole = all.length - unfinished_bytes(text_builder_view(&all));
     sanitizer->pending = (struct text_builder){0};
     if (whole < all.length) text_append(&sanitizer->pending, text_slice(all.data + whole, all.length - whole));
-    append_sanitized(&shown, text_slice(all.data, whole), true);
+    screen_append_sanitized(&shown, text_slice(all.data, whole), true);
     return write_text(sanitizer->fd, text_builder_view(&shown)) ? (ssize_t)length : 0;
 }
 
@@ -296,7 +295,7 @@ void screen_draw(struct text frame)
         (void)text_cut(frame, '\n', &line, &frame);
         (void)text_cut(before, '\n', &old, &before);
         text_builder_clear(&new);
-        append_sanitized(&new, line, false);
+        screen_append_sanitized(&new, line, false);
         line = text_slice(text_builder_cstr(&new), screen_fit(text_builder_view(&new), columns, &used));
         append_change(&out, row, old, line);
         text_append_format(&next, "%.*s\n", TEXT_ARGS(line));

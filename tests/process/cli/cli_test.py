@@ -399,6 +399,8 @@ def test_control_characters_are_escaped_on_a_terminal(single, tmp_path):
     ):
         text = on_terminal(200, *argv, *server, exit_code=exit_code)
         assert words + escaped in text and not set(text) & set(controls + "\x1b"), (argv, text[:500])
+    piped = perun(single, "describe", "connector", "odd").stdout
+    assert words + escaped in piped and not set(piped) & set(controls + "\x1b")
     assert (
         on_terminal(200, *simulate, *server).count(words + escaped) == 5000
         and perun(single, *simulate).stdout == f"out\t{event}\n"
