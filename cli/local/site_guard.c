@@ -121,16 +121,18 @@ static const char *protection(void *self, const char *path)
 
 /* ---- Lifecycle ---- */
 
-/* If --workdir is inside the state directory, only the folders of the daemons are protected. */
+/* If --workdir is inside the state directory, only the folders of the daemons and the audit log are protected. */
 static void add_state(struct site_guard *guard)
 {
-    OWNED(text_builder) coordinator = {0}, worker = {0}, prefix = {0}, workdir = {0};
+    static const char *const names[] = {"coordinator", "worker", "audit.log", "audit.log.1"};
+    OWNED(text_builder) prefix = {0}, workdir = {0};
     char *state = workdir_resolve(guard->state_dir);
     char *root = guard->workdir.path == NULL ? NULL : workdir_resolve(guard->workdir.path);
-    text_append_format(&coordinator, "%s/coordinator", guard->state_dir);
-    text_append_format(&worker, "%s/worker", guard->state_dir);
-    option_list_add(&guard->state, text_builder_view(&coordinator));
-    option_list_add(&guard->state, text_builder_view(&worker));
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
+        OWNED(text_builder) path = {0};
+        text_append_format(&path, "%s/%s", guard->state_dir, names[i]);
+        option_list_add(&guard->state, text_builder_view(&path));
+    }
     text_append_format(&prefix, "%s/", state == NULL ? "" : state);
     text_append_format(&workdir, "%s/", root == NULL ? "" : root);
     if (!text_starts_with(text_builder_view(&workdir), prefix.data))
