@@ -366,15 +366,24 @@ static bool is_ascii(struct text source)
     return (seen & TOP_BITS) == 0;
 }
 
+static enum scan_status check_encoding(struct text source)
+{
+    return is_ascii(source) || text_is_utf8(source) ? SCAN_OK : SCAN_NOT_UTF8;
+}
+
 static enum scan_status check_bytes(struct text source)
 {
-    if (source.length > LIMIT_PAYLOAD_BYTES_MAX) return SCAN_TOO_LARGE;
-    return is_ascii(source) || text_is_utf8(source) ? SCAN_OK : SCAN_NOT_UTF8;
+    return source.length > LIMIT_PAYLOAD_BYTES_MAX ? SCAN_TOO_LARGE : check_encoding(source);
 }
 
 enum scan_status scan_document(struct text source, struct scan_value *out)
 {
-    struct parser s = {.at = source.data, .end = source.data + source.length, .status = check_bytes(source)};
+    return source.length > LIMIT_PAYLOAD_BYTES_MAX ? SCAN_TOO_LARGE : scan_large_document(source, out);
+}
+
+enum scan_status scan_large_document(struct text source, struct scan_value *out)
+{
+    struct parser s = {.at = source.data, .end = source.data + source.length, .status = check_encoding(source)};
     if (s.status != SCAN_OK) return s.status;
     s.at = skip_whitespace(s.at, s.end);
     struct scan_value value;

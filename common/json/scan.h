@@ -96,6 +96,8 @@ MUST_CHECK enum scan_status scan_fields(const struct scan_keys *keys, struct tex
 /* ---- Arbitrary JSON ---- */
 /* Validates a single JSON value, optionally surrounded by whitespace, and stores it in *out. */
 MUST_CHECK enum scan_status scan_document(struct text source, struct scan_value *out);
+/* Like scan_document, without the limit of LIMIT_PAYLOAD_BYTES_MAX. */
+MUST_CHECK enum scan_status scan_large_document(struct text source, struct scan_value *out);
 
 /* True if [at, quote) is valid content for a JSON string that ends at `quote`. Sets *has_escapes if the string contains
  * escapes, and leaves it unchanged otherwise. */

@@ -127,11 +127,29 @@ def test_a_sink_writes_only_ordinary_files_in_the_workdir(tmp_path):
     assert lines(tmp_path / "private") == [] and not (tmp_path / "new").exists()
 
 
+def test_a_sink_compacts_only_valid_json(tmp_path):
+    write(tmp_path, {"rule": IDLE})
+    unchanged = [b"\xff\r \t\nA", b"A\r \tB", b"[" * 70 + b"\n x", b"[1,\n 2]"]
+    with RunProcess(tmp_path, "rule", "--workdir", ".") as site:
+        binary = deploy(site, 'connector f = file(path: "binary")\nstream A = E.to(f, format: "bytes", payload: b)')
+        for data in unchanged:
+            event = {"event_type": "E", "fields": {"b": list(data)}}
+            site.api.post(f"pipeline-groups/{binary.json['name']}/inject", event).require_success()
+        writer = Writer(site, "text")
+        for text in unchanged[1:]:
+            writer.send(text.decode())
+        for name, results in ("binary", unchanged), ("text", [*unchanged[1:-1], b"[1,2]"]):
+            path, expected = tmp_path / name, b"\n".join(results) + b"\n"
+            wait_until(lambda: path.exists() and path.read_bytes() == expected, what=name)
+
+
 def test_a_running_sink_notices_what_becomes_of_its_file(tmp_path):
     work, rows = tmp_path / "work", tmp_path / "work/rows.csv"
     write(work, {"rule": IDLE})
     with RunProcess(work, "rule", "--workdir", ".", "--state-dir", ".") as site:
-        assert_refused(site, {"loads this file": ["rule"], "state directory": ["worker/new"]})
+        assert_refused(
+            site, {"loads this file": ["rule"], "state directory": ["worker/new", "audit.log", "AUDIT.log.1"]}
+        )
         writer, sent = Writer(site, "rows.csv"), []
 
         def send():

@@ -6,7 +6,6 @@
 #include "common/catalog/connector_params.h"
 #include "common/base/mem.h"
 #include "common/catalog/connector_type.h"
-#include "common/json/scan.h"
 
 const char *connector_param(const struct connector_params *params, const char *name, const char *fallback)
 {
@@ -113,10 +112,10 @@ void connector_params_free(struct connector_params *params)
     *params = (struct connector_params){0};
 }
 
-bool connector_payload_is_json(struct bytes payload)
+enum scan_status connector_payload_scan(struct bytes payload)
 {
     struct text text = text_slice((const char *)payload.data, payload.length);
     struct scan_value value;
     if (text_starts_with(text, "\xef\xbb\xbf")) text = text_slice(text.data + 3, text.length - 3);
-    return scan_document(text, &value) != SCAN_MALFORMED;
+    return scan_large_document(text, &value);
 }

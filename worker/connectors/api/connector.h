@@ -10,6 +10,7 @@
 
 #include "common/base/bytes.h"
 #include "common/base/err.h"
+#include "common/json/scan.h"
 #include "common/model/partition_report.h"
 #include "common/base/text.h"
 #include "worker/connectors/api/data_thread.h"
@@ -262,5 +263,5 @@ struct connection { /* The first member of each implementation's struct. */
     bool has_successor; /* Set before `close` if the next runner will publish the undelivered outputs. */
 };
 
-/* False if an output is plain text, such as the result of `payload: "ON"`. Scans the whole payload. */
-bool connector_payload_is_json(struct bytes payload);
+/* Returns SCAN_OK if an output is valid JSON, which the result of `payload: "ON"` is not. Scans the whole payload. */
+enum scan_status connector_payload_scan(struct bytes payload);

@@ -52,37 +52,24 @@ static void sink_fail(struct sink *sink, int error)
 }
 
 /* ---- Writing ---- */
-/* Appends JSON as a single line by removing all whitespace outside strings. */
-static void append_without_blanks(struct bytes_buffer *out, struct bytes payload)
+/* JSON with line breaks is compacted to a single line. Any other payload is appended unchanged. */
+static void append_payload(struct bytes_buffer *out, const struct connection_publication *publication)
 {
-    bool is_in_string = false;
-    uint8_t *at = bytes_buffer_reserve(out, payload.length);
-    size_t used = 0;
-    for (size_t i = 0; i < payload.length; i++) {
-        uint8_t c = payload.data[i];
-        bool is_blank = c == ' ' || c == '\t' || c == '\n' || c == '\r';
-        if (is_blank && !is_in_string) continue;
-        if (is_in_string && c == '\\' && i + 1 < payload.length) {
-            at[used++] = c;
-            c = payload.data[++i];
-        } else if (c == '"') {
-            is_in_string = !is_in_string;
-        }
-        at[used++] = c;
+    struct bytes payload = publication->payload;
+    bool has_break = payload.length > 0 && (memchr(payload.data, '\n', payload.length) != NULL ||
+                                            memchr(payload.data, '\r', payload.length) != NULL);
+    if (has_break && publication->traits.format == 0 && connector_payload_scan(payload) == SCAN_OK) {
+        char *end = (char *)bytes_buffer_reserve(out, payload.length);
+        out->length += scan_compact(text_slice((const char *)payload.data, payload.length), end);
+    } else {
+        bytes_buffer_append(out, payload.data, payload.length);
     }
-    out->length += used;
 }
 static int sink_publish(struct connection *connection, const struct connection_publication *publication)
 {
     struct sink *sink = sink_of(connection);
-    struct bytes payload = publication->payload;
-    bool has_break = payload.length > 0 && (memchr(payload.data, '\n', payload.length) != NULL ||
-                                            memchr(payload.data, '\r', payload.length) != NULL);
     size_t start = sink->lines.length;
-    if (has_break && connector_payload_is_json(payload))
-        append_without_blanks(&sink->lines, payload);
-    else
-        bytes_buffer_append(&sink->lines, payload.data, payload.length);
+    append_payload(&sink->lines, publication);
     bytes_buffer_append(&sink->lines, "\n", 1);
     struct connection_publication line = *publication;
     line.topic = TEXT("");

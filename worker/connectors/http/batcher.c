@@ -22,7 +22,9 @@ static enum payload_kind kind_of(const struct outbox_item *item)
 {
     const struct codec_ops *codec = codec_encoder(item->traits.format);
     if (codec != NULL) return text_starts_with(text_of(codec->content_type), "text/") ? PAYLOAD_TEXT : PAYLOAD_BINARY;
-    if (connector_payload_is_json(item->payload)) return PAYLOAD_JSON;
+    enum scan_status status = connector_payload_scan(item->payload);
+    /* An output can be nested more deeply than its input. */
+    if (status == SCAN_OK || status == SCAN_TOO_DEEP) return PAYLOAD_JSON;
     struct text payload = text_slice((const char *)item->payload.data, item->payload.length);
     return text_is_utf8_without_nul(payload) ? PAYLOAD_TEXT : PAYLOAD_BINARY;
 }
