@@ -56,7 +56,7 @@ int file_check_regular(const char *path, struct text_builder *why)
 int file_load(const char *path, size_t bytes_max, struct text_builder *out, struct text_builder *why)
 {
     int rc = file_check_regular(path, why);
-    return rc != 0 ? rc : file_read(open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK), bytes_max, out, why);
+    return rc != 0 ? rc : file_read(open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK | O_NOCTTY), bytes_max, out, why);
 }
 
 /* Reads the whole file, because some files in /proc report a size of 0 but are endless or block. */

@@ -174,10 +174,23 @@ static bool allows_reference(const struct connector_rule *rule)
            rule->value == CONNECTOR_URL || rule->value == CONNECTOR_BROKER;
 }
 
-const char *connector_reference_problem(const struct connector_rule *rule, struct text value)
+/* Finds the values that libraries interpret as something other than a file or a host. */
+static const char *literal_problem(const struct connector_rule *rule, struct text value)
 {
+    if (rule->value == CONNECTOR_FILE && value.length == 0) return "a file name, or omitted";
+    if (rule->value == CONNECTOR_HOSTS && value.length > 0 && memchr(value.data, '@', value.length) != NULL)
+        return "a host name or address, without `@` (Unix sockets are not supported)";
+    bool is_libpq_key = strcmp(rule->type, "postgres") == 0 && strcmp(rule->name, "key_file") == 0;
+    if (is_libpq_key && value.length > 0 && memchr(value.data, ':', value.length) != NULL)
+        return "a file name without a colon (OpenSSL engines are not supported)";
+    return NULL;
+}
+
+const char *connector_value_problem(const struct connector_rule *rule, struct text value)
+{
+    if (!connector_param_is_reference(value)) return literal_problem(rule, value);
     bool has_wrong_prefix = text_starts_with(value, "env:") && !text_starts_with(value, "env:" CONNECTOR_VARIABLE);
-    if (connector_param_is_reference(value) && !allows_reference(rule))
+    if (!allows_reference(rule))
         return "a literal value (env: and file: are allowed only for secrets, user names, URLs and certificate files)";
     return has_wrong_prefix ? "env:" CONNECTOR_VARIABLE "<NAME> (workers read only variables with this prefix)" : NULL;
 }

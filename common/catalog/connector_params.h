@@ -53,10 +53,10 @@ struct nearest connector_rule_nearest(struct text type, struct text name);
 /* True if `value` satisfies the rule. References ("env:PERUN_SECRET_X", "file:NAME") always pass, because only the
  * worker can resolve them. */
 bool connector_rule_allows(const struct connector_rule *rule, struct text value);
-/* Checks whether `value` is a forbidden reference. Returns a description of the expected value, or NULL if there is no
- * problem. Parameters such as hosts, topics and client ids cannot be references, because their values appear in errors,
- * events and logs. */
-const char *connector_reference_problem(const struct connector_rule *rule, struct text value);
+/* Applies the checks that only a new value must pass, because earlier versions may have stored it. Returns a
+ * description of the expected value, or NULL if there is no problem. Parameters such as hosts, topics and client ids
+ * cannot be references, because their values appear in errors, events and logs. */
+const char *connector_value_problem(const struct connector_rule *rule, struct text value);
 
 /* A reference names an environment variable or a file, and is resolved on the worker. */
 bool connector_param_is_reference(struct text value);

@@ -8,8 +8,10 @@
 
 #include "common/base/clock.h"
 #include "common/base/file.h"
+#include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "common/base/memory_file.h"
 #include "common/base/url.h"
 #include "common/net/tls_internal.h"
 
@@ -168,34 +170,55 @@ static bool is_expired(uint64_t expires_ms)
     return expires_ms != 0 && clock_wall_ms() >= expires_ms;
 }
 
-/* Builds an SSL_CTX from the files. Returns NULL with a static message in *why if a file is unusable. */
-static SSL_CTX *read_files(struct tls_context *context, const char **why)
+/* `paths` has the order of context->paths. */
+static SSL_CTX *create_ssl(const struct tls_context *context, const char *const *paths, const char **why)
 {
     SSL_CTX *ssl = SSL_CTX_new(context->role == TLS_SERVER ? TLS_server_method() : TLS_client_method());
     INVARIANT(ssl != NULL);
-    for (size_t i = 0; i < ARRAY_COUNT(context->paths); i++) {
-        OWNED(text_builder) ignored = {0};
-        context->stamps[i] = stamp_of(context->paths[i]);
-        if (file_check_credential("", context->paths[i], &ignored) == 0) continue;
-        *why = "a file is too large or is not a regular file";
-        SSL_CTX_free(ssl);
-        return NULL;
-    }
     SSL_CTX_set_min_proto_version(ssl, TLS1_2_VERSION);
     SSL_CTX_set_options(ssl, SSL_OP_NO_RENEGOTIATION);
     SSL_CTX_set_mode(ssl, SSL_MODE_RELEASE_BUFFERS);
     SSL_CTX_set_default_passwd_cb(ssl, refuse_password);
     if (self_trusted_path != NULL && text_is(text_of(context->paths[1]), self_trusted_path))
         SSL_CTX_set_cert_verify_callback(ssl, verify_or_recognize, ssl);
-    bool is_ok =
-        context->role == TLS_SERVER ? prepare_server(ssl, context->paths[0]) : prepare_client(ssl, context->paths[0]);
-    if (is_ok && use_certificate(ssl, context->paths[1], context->paths[2])) return ssl;
+    bool is_ok = context->role == TLS_SERVER ? prepare_server(ssl, paths[0]) : prepare_client(ssl, paths[0]);
+    if (is_ok && use_certificate(ssl, paths[1], paths[2])) return ssl;
     unsigned long error = ERR_peek_error();
     *why = ERR_GET_REASON(error) == ERR_R_UNSUPPORTED ? "a file is not in PEM format" : ERR_reason_error_string(error);
     if (*why == NULL) *why = "a file cannot be read";
     ERR_clear_error();
     SSL_CTX_free(ssl);
     return NULL;
+}
+
+/* Returns a static message if the file is unusable, and otherwise NULL. */
+static const char *copy_file(const char *path, struct memory_file *copy)
+{
+    OWNED(text_builder) content = {0}, ignored = {0};
+    int rc = file_load(path, LIMIT_CREDENTIAL_FILE_BYTES_MAX, &content, &ignored);
+    bool is_copied = rc == 0 && memory_file_replace(copy, text_builder_view(&content), &ignored) == 0;
+    if (content.data != NULL) explicit_bzero(content.data, content.length);
+    if (rc == ERR_INVALID || rc == ERR_TOO_BIG) return "a file is too large or is not a regular file";
+    if (rc != 0) return "a file cannot be read";
+    return is_copied ? NULL : "a file cannot be copied into memory; check that /proc is mounted";
+}
+
+/* Builds an SSL_CTX from the files. Returns NULL with a static message in *why if a file is unusable. OpenSSL reads
+ * copies, because it would block if a pipe replaced a file after the check. */
+static SSL_CTX *read_files(struct tls_context *context, const char **why)
+{
+    struct memory_file copies[ARRAY_COUNT(context->paths)] = {0};
+    const char *paths[ARRAY_COUNT(context->paths)] = {0}, *problem = NULL;
+    for (size_t i = 0; i < ARRAY_COUNT(paths); i++) {
+        context->stamps[i] = stamp_of(context->paths[i]);
+        if (context->paths[i] == NULL || problem != NULL) continue;
+        problem = copy_file(context->paths[i], &copies[i]);
+        paths[i] = copies[i].path;
+    }
+    SSL_CTX *ssl = problem == NULL ? create_ssl(context, paths, why) : NULL;
+    if (problem != NULL) *why = problem;
+    for (size_t i = 0; i < ARRAY_COUNT(copies); i++) memory_file_free(&copies[i]);
+    return ssl;
 }
 
 static void apply_alpn(const struct tls_context *context)

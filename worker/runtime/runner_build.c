@@ -179,7 +179,7 @@ static bool may_resolve(const struct build_context *build, struct text type, con
 {
     if (!build->spec->is_replay || !connector_param_is_reference(param->value)) return true;
     const struct connector_rule *rule = connector_rule_find(type, param->name);
-    return rule != NULL && connector_reference_problem(rule, param->value) == NULL;
+    return rule != NULL && connector_value_problem(rule, param->value) == NULL;
 }
 static int add_param(const struct build_context *build, struct text type, struct connector_params *params,
                      const struct program_param *param)

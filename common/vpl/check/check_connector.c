@@ -242,7 +242,7 @@ static void check_param(struct checker *c, const struct connector_decl *connecto
     if (rule != NULL && rule->value == CONNECTOR_LIST && arg->value->kind == EXPR_ARRAY) join_list(c, arg->value);
     bool connects = c->front->options->mode != VPL_SIMULATE && !c->front->options->has_masks;
     bool should_validate = rule != NULL && !c->front->options->was_accepted;
-    const char *problem = should_validate ? connector_reference_problem(rule, value_text(c, arg->value)) : NULL;
+    const char *problem = should_validate ? connector_value_problem(rule, value_text(c, arg->value)) : NULL;
     if (rule == NULL) {
         struct suggest suggest = {.front = c->front, .nearest = connector_rule_nearest(kind, name)};
         check_unknown_param(c, kind, arg->name, &suggest);

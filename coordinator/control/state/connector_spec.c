@@ -180,7 +180,7 @@ int connector_spec_check_references(const struct connector_spec *spec, const str
 static int check_param(const char *type, const struct label *param, struct text_builder *why)
 {
     const struct connector_rule *rule = connector_rule_find(text_of(type), text_of(param->key));
-    const char *problem = rule == NULL ? NULL : connector_reference_problem(rule, text_of(param->value));
+    const char *problem = rule == NULL ? NULL : connector_value_problem(rule, text_of(param->value));
     if (rule != NULL && connector_param_is_masked(text_of(param->value))) return 0; /* Only in connector_spec_check. */
     if (rule != NULL && problem == NULL && connector_rule_allows(rule, text_of(param->value))) return 0;
     text_builder_clear(why);

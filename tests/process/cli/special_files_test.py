@@ -1,13 +1,17 @@
-"""Tests that devices, pipes, directories and huge files are refused wherever a user can name a file."""
+"""Tests that devices, pipes, directories and huge files are refused wherever a user can name a file, and that no
+library gives the name of a connector's file another meaning."""
 import contextlib
+import errno
 import json
 import os
 import re
+import socket
 import subprocess
+import threading
 
 import pytest
 
-from tests.harness.certificates import create_ca
+from tests.harness.certificates import create_ca, openssl
 from tests.harness.cluster import Cluster, binary
 from tests.harness.process import ROOT, free_port, wait_until
 
@@ -21,6 +25,13 @@ CONNECTORS = {  # The required parameters, and the arguments of `.to`.
     "nats": ({"servers": "127.0.0.1:1"}, ', topic: "t"'),
     "kafka": ({"brokers": "127.0.0.1:1"}, ', topic: "t"'),
     "postgres": ({"host": "127.0.0.1", "port": 1}, ', table: "t"'),
+}
+SPECIAL_NAMES = {
+    "ENGINE": "{folder}/engine.so:x",
+    "EMPTY": "",
+    "SYSTEM": "system",
+    "PROBE": "probe",
+    "PKCS11": "pkcs11:token=x",
 }
 
 
@@ -45,7 +56,8 @@ def files(folder):
 
 @pytest.fixture(scope="module")
 def cluster(folder):
-    env = {"PERUN_SECRETS_DIR": str(folder)}
+    env = {"PERUN_SECRETS_DIR": str(folder), "HOME": str(folder)}
+    env |= {f"PERUN_SECRET_{name}": value.format(folder=folder) for name, value in SPECIAL_NAMES.items()}
     with Cluster(coordinators=1, workers=1, broker=False, key="admin-key", env=env) as running:
         yield running
 
@@ -86,6 +98,128 @@ def test_file_is_checked_again_on_reconnect(cluster, tmp_path, kind):
         os.mkfifo(tmp_path / "fifo")
         os.replace(tmp_path / "fifo", tmp_path / "ca.crt")
         wait_error("ca_file: cannot read the file: it is a pipe")
+
+
+@contextlib.contextmanager
+def tls_offer(kind, on_accept=lambda: None):
+    """Yields the parameters for a server that leads a client to the start of the TLS handshake, and then hangs up."""
+    greetings = {"postgres": b"S", "nats": b'INFO {"tls_required":true,"max_payload":1000}\r\n'}
+
+    def serve():
+        with contextlib.suppress(OSError):
+            while True:
+                with server.accept()[0] as client, contextlib.suppress(OSError):
+                    on_accept()
+                    if kind == "postgres":
+                        client.recv(8)
+                    client.sendall(greetings.get(kind, b""))
+                    client.recv(4096)
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        threading.Thread(target=serve, daemon=True).start()
+        port = server.getsockname()[1]
+        required = CONNECTORS[kind][0]
+        yield {"port": port} if "port" in required else {n: v.replace(":1", f":{port}") for n, v in required.items()}
+        server.shutdown(socket.SHUT_RDWR)
+
+
+def certificates(folder):
+    create_ca(folder)
+    names = {"ca_file": "ca.crt", "cert_file": "client.crt", "key_file": "client.key"}
+    return {param: str(folder / name) for param, name in names.items()}
+
+
+def try_stored(cluster, spec):
+    """Returns the error of a connector test. Only a stored connector may have references."""
+    cluster.api().post("connectors", spec).require_success()
+    error = cluster.api().post("connectors/test", {"name": spec["name"]}).json["error"]
+    cluster.api().delete(f"connectors/{spec['name']}").require_success()
+    return error
+
+
+def test_key_file_loads_no_library(cluster, folder, tmp_path):
+    marker, engine = tmp_path / "marker", folder / "engine.so"
+    source = f'#include <fcntl.h>\n__attribute__((constructor)) static void mark(void) {{ creat("{marker}", 0600); }}'
+    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-o", engine, "-"], input=source, text=True, check=True)
+    with tls_offer("postgres") as address:
+        params = {**address, **certificates(tmp_path)}
+        refusal = cluster.api().post("connectors/test", connector("postgres", **params | {"key_file": f"{engine}:x"}))
+        for exists in False, True:
+            if exists:
+                (folder / "engine.so:x").touch(0o600)
+            for value in "env:PERUN_SECRET_ENGINE", "file:engine.so:x":
+                error = try_stored(cluster, connector("postgres", **params | {"key_file": value}))
+                assert not marker.exists()
+                assert "key_file" in error or not exists and "no file engine.so:x" in error
+    (folder / "engine.so:x").unlink()
+    assert "params.key_file must be a file name without a colon" in refusal.json["error"]
+
+
+@pytest.mark.parametrize("kind, name", FILE_PARAMS)
+def test_special_names_are_ordinary_file_names(cluster, tmp_path, kind, name):
+    with tls_offer(kind) as address:
+        params = {**address, **({} if name in ("ca", "credentials_file") else certificates(tmp_path))}
+        for variable in SPECIAL_NAMES:
+            error = try_stored(cluster, connector(kind, **params | {name: f"env:PERUN_SECRET_{variable}"}))
+            assert f"{name}: cannot read the file: No such file" in error or kind == "mqtt" and "cannot load" in error
+    refusal = cluster.api().post("connectors", connector(kind, **params | {name: ""}))
+    assert f"params.{name} must be a file name, or omitted" in refusal.json["error"]
+
+
+@pytest.mark.parametrize("kind", [*CONNECTORS, "paho"])
+def test_pipe_that_appears_during_a_connection_attempt_is_not_opened(cluster, tmp_path, kind):
+    params, accepted = certificates(tmp_path), threading.Event()
+
+    def replace_files():
+        for path in [] if accepted.is_set() else params.values():
+            os.mkfifo(tmp_path / "fifo")
+            os.replace(tmp_path / "fifo", path)
+        accepted.set()
+
+    kind, client = ("mqtt", {"client": "paho"}) if kind == "paho" else (kind, {})
+    with tls_offer(kind, replace_files) as address:
+        assert try_stored(cluster, connector(kind, **address, **client, **params))
+    assert accepted.is_set()
+    for path in params.values():
+        with pytest.raises(OSError) as failure:
+            os.open(path, os.O_WRONLY | os.O_NONBLOCK)
+        assert failure.value.errno == errno.ENXIO  # The pipe has no reader.
+
+
+@pytest.mark.parametrize("kind", ["http", "nats", "kafka", "postgres"])
+def test_encrypted_key_is_refused_without_a_prompt(cluster, tmp_path, kind):
+    params = certificates(tmp_path) | {"key_file": str(tmp_path / "locked.key")}
+    for layout in [], ["-traditional"]:
+        openssl(
+            tmp_path, "pkey", "-in", "client.key", "-aes128", "-passout", "pass:secret", "-out", "locked.key", *layout
+        )
+        assert "key_file: cannot read the file: it is encrypted" in try_stored(cluster, connector(kind, **params))
+
+
+def test_coordinator_and_worker_refuse_local_credentials():
+    with Cluster(coordinators=1, workers=1, broker=False) as keyless:
+        for kind, name, params in [
+            ("postgres", "host", {"host": "@socket", "port": "1"}),
+            ("postgres", "host", {"host": "/run/postgresql", "port": "1"}),
+            ("kafka", "sasl_mechanism", {"username": "u", "password": "p", "sasl_mechanism": "GSSAPI"}),
+        ]:
+            spec = connector(kind, **params)
+            assert f"params.{name} must be" in keyless.api().post("connectors", spec).json["error"]
+            result = keyless.workers[0].api.post("/api/v1/connectors/try", {"connector": spec})
+            assert f"parameter {name}" in result.json["error"]
+
+
+def test_nats_sends_no_file_without_a_jwt(cluster):
+    error = try_stored(cluster, connector("nats", credentials_file=__file__))
+    assert "credentials_file: cannot read the file: it contains no user JWT" in error
+
+
+def test_postgres_refuses_a_key_that_others_can_read(cluster, tmp_path):
+    params = certificates(tmp_path)
+    os.chmod(params["key_file"], 0o644)
+    with tls_offer("postgres") as address:
+        error = try_stored(cluster, connector("postgres", **address, **params))
+    assert 'private key file "key_file" has group or world access' in error
 
 
 @pytest.mark.parametrize("secret", ["fifo", "directory", "sparse"])

@@ -2,6 +2,7 @@
 import base64
 import itertools
 import json
+import os
 import random
 import ssl
 import threading
@@ -10,7 +11,7 @@ import urllib.parse
 
 import pytest
 
-from tests.harness.certificates import create_ca
+from tests.harness.certificates import create_ca, sign
 from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
 from tests.harness.sink_scene import SinkScene
@@ -82,6 +83,26 @@ def test_tls_verifies_the_server_and_presents_the_client_certificate(scene, tmp_
     assert wait_events(server, 3) == numbered(3)
     scene.put_connector("hook", "http", {"url": server.url, **client})
     scene.wait_error("certificate")
+
+
+def test_each_connection_checks_the_current_files_and_results_wait_for_them(scene, tmp_path):
+    create_ca(tmp_path)
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=tmp_path / "ca.crt")
+    tls.load_cert_chain(tmp_path / "server.crt", tmp_path / "server.key")
+    tls.verify_mode = ssl.CERT_REQUIRED
+    files = {"ca_file": tmp_path / "ca.crt", "cert_file": tmp_path / "client.crt", "key_file": tmp_path / "client.key"}
+    server = start(scene, COUNTER + ".to(hook)", lambda request: (200, {"connection": "close"}, ""), tls=tls, **files)
+    scene.publish({"seq": 0})
+    wait_events(server, 1)
+    os.mkfifo(tmp_path / "fifo")
+    os.replace(tmp_path / "fifo", tmp_path / "client.key")
+    scene.publish({"seq": 1})
+    scene.wait_error("key_file: cannot read the file: it is a pipe")
+    os.unlink(tmp_path / "client.key")
+    scene.publish({"seq": 2})
+    scene.wait_error("key_file: cannot read the file: No such file")
+    sign(tmp_path, "client")
+    assert [(event["seq"], event["n"]) for event in wait_events(server, 3)] == [(0, 1), (1, 2), (2, 3)]
 
 
 def test_event_data_stays_inside_its_part_of_the_url(scene):

@@ -38,6 +38,16 @@ int connector_params_check_conflicts(const struct connector_params *params, cons
     text_append_format(why, "parameter %s must be %s", clash.name, clash.expected);
     return ERR_INVALID;
 }
+int connector_param_check(const struct connector_params *params, const char *type, const char *name,
+                          struct text_builder *why)
+{
+    const struct connector_rule *rule = connector_rule_find(text_of(type), text_of(name));
+    const char *value = connector_param(params, name, NULL);
+    if (value == NULL || connector_rule_allows(rule, text_of(value))) return 0;
+    text_append_format(why, "parameter %s must be ", name);
+    connector_rule_append_expected(why, rule);
+    return ERR_INVALID;
+}
 int connector_param_u32(const struct connector_params *params, const char *type, const char *name, uint32_t *out,
                         struct text_builder *why)
 {

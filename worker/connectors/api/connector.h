@@ -37,7 +37,7 @@ MUST_CHECK int connector_params_add(struct connector_params *params, struct text
                                     const char *secrets_dir, struct text_builder *why);
 /* Adds a stand-in for a reference that cannot be resolved. It differs for each reference, and is a valid URL. */
 void connector_params_add_placeholder(struct connector_params *params, struct text name, struct text reference);
-/* Repeats the check of the file parameters. Call it before a library reads the files for a new connection. */
+/* Repeats the check of the file parameters, for an early error. Libraries read copies of them (credential_files.h). */
 MUST_CHECK int connector_params_check_files(const struct connector_params *params, struct text_builder *why);
 /* Reads the `file:` references again, in case a secret was rotated. A value stays if its file cannot be read. */
 void connector_params_reload(struct connector_params *params);
@@ -51,6 +51,10 @@ uint32_t connector_param_number(const struct connector_params *params, const cha
 /* Returns ERR_INVALID if two parameters conflict. The check includes values that were resolved from secrets. */
 MUST_CHECK int connector_params_check_conflicts(const struct connector_params *params, const char *type,
                                                 struct text_builder *why);
+/* Returns ERR_INVALID with a message in *why if the catalog does not allow a parameter's value. Parameters can reach a
+ * worker without passing the checks of a coordinator. */
+MUST_CHECK int connector_param_check(const struct connector_params *params, const char *type, const char *name,
+                                     struct text_builder *why);
 /* Reads a number or its constant default. Leaves *out unchanged if there is neither. Returns ERR_INVALID with a
  * message in *why if the value is not in the catalog's range. */
 MUST_CHECK int connector_param_u32(const struct connector_params *params, const char *type, const char *name,

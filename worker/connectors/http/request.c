@@ -152,7 +152,7 @@ static int on_reached(void *connection, char *peer UNUSED, char *local UNUSED, i
     return CURL_PREREQFUNC_OK;
 }
 
-static void init_transfer(struct sink_request *request, const struct request_context *context)
+static void init_transfer(struct sink_request *request, struct request_context *context)
 {
     transfer_init(&request->transfer);
     http_settings_apply(&context->settings, &request->transfer);
@@ -163,7 +163,7 @@ static void init_transfer(struct sink_request *request, const struct request_con
     libcurl.curl_easy_setopt(handle, CURLOPT_PREREQDATA, context->connection);
 }
 
-void sink_request_prepare(struct sink_request *request, const struct request_context *context)
+void sink_request_prepare(struct sink_request *request, struct request_context *context)
 {
     const struct http_settings *settings = &context->settings;
     struct outbox_item first = member_at(request, context, request->batch.from);
@@ -240,7 +240,7 @@ struct request_result sink_request_result(struct sink_request *request, const st
     if (code == CURLE_OPERATION_TIMEDOUT || status == 504)
         request->in_progress_until_ms = clock_monotonic_ms() + IN_PROGRESS_MS;
     if (status < 200) {
-        text_append_cstr(reason, transfer_error(&request->transfer, code));
+        http_settings_append_error(&context->settings, &request->transfer, code, reason);
         return (struct request_result){.outcome =
                                            code == CURLE_OPERATION_TIMEDOUT ? REQUEST_THROTTLED : REQUEST_FAILED};
     }

@@ -39,7 +39,7 @@ struct request_result {
 
 /* Prepares request->transfer for transfers_start. The same part always yields the same idempotency key. It also yields
  * the same body, except for the end times of alerts. */
-void sink_request_prepare(struct sink_request *request, const struct request_context *context);
+void sink_request_prepare(struct sink_request *request, struct request_context *context);
 /* Classifies a completed transfer. Unless it was delivered, appends a reason that contains no secrets. */
 struct request_result sink_request_result(struct sink_request *request, const struct request_context *context,
                                           CURLcode code, struct text_builder *reason);

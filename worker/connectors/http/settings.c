@@ -88,7 +88,32 @@ void http_settings_reload(struct http_settings *settings)
     *settings = next;
 }
 
-void http_settings_apply(const struct http_settings *settings, const struct transfer *transfer)
+static bool load_files(struct http_settings *settings)
+{
+    text_builder_clear(&settings->files_error);
+    return credential_files_load(&settings->files, &settings->params, &settings->files_error) == 0;
+}
+
+/* libcurl calls this for each new connection, before it reads the files. */
+static int on_socket_created(void *settings, curl_socket_t fd UNUSED, curlsocktype purpose UNUSED)
+{
+    return load_files(settings) ? CURL_SOCKOPT_OK : CURL_SOCKOPT_ERROR;
+}
+
+static void apply_files(struct http_settings *settings, CURL *handle)
+{
+    (void)load_files(settings); /* Assigns the paths. on_socket_created fails the transfer if a file is unusable. */
+    const char *ca_file = credential_files_path(&settings->files, "ca_file", getenv("SSL_CERT_FILE"));
+    if (ca_file != NULL) libcurl.curl_easy_setopt(handle, CURLOPT_CAINFO, ca_file);
+    /* A CA directory would widen the trust of ca_file, and make libcurl parse the CA bundle for every connection. */
+    libcurl.curl_easy_setopt(handle, CURLOPT_CAPATH, NULL);
+    libcurl.curl_easy_setopt(handle, CURLOPT_SSLCERT, credential_files_path(&settings->files, "cert_file", NULL));
+    libcurl.curl_easy_setopt(handle, CURLOPT_SSLKEY, credential_files_path(&settings->files, "key_file", NULL));
+    libcurl.curl_easy_setopt(handle, CURLOPT_SOCKOPTFUNCTION, on_socket_created);
+    libcurl.curl_easy_setopt(handle, CURLOPT_SOCKOPTDATA, settings);
+}
+
+void http_settings_apply(struct http_settings *settings, const struct transfer *transfer)
 {
     static const struct {
         const char *param;
@@ -98,8 +123,6 @@ void http_settings_apply(const struct http_settings *settings, const struct tran
         {"url", CURLOPT_URL, NULL},
         {"username", CURLOPT_USERNAME, NULL},
         {"password", CURLOPT_PASSWORD, NULL},
-        {"cert_file", CURLOPT_SSLCERT, NULL},
-        {"key_file", CURLOPT_SSLKEY, NULL},
         {"proxy", CURLOPT_PROXY, ""}, /* The empty string overrides the worker's environment. */
         {"proxy_username", CURLOPT_PROXYUSERNAME, NULL},
         {"proxy_password", CURLOPT_PROXYPASSWORD, NULL},
@@ -110,15 +133,20 @@ void http_settings_apply(const struct http_settings *settings, const struct tran
                                  connector_param(&settings->params, strings[i].param, strings[i].fallback));
     libcurl.curl_easy_setopt(handle, CURLOPT_CUSTOMREQUEST,
                              connector_param_or_default(&settings->params, "http", "method"));
-    const char *ca_file = connector_param(&settings->params, "ca_file", getenv("SSL_CERT_FILE"));
-    if (ca_file != NULL) libcurl.curl_easy_setopt(handle, CURLOPT_CAINFO, ca_file);
-    /* A CA directory would widen the trust of ca_file, and make libcurl parse the CA bundle for every connection. */
-    libcurl.curl_easy_setopt(handle, CURLOPT_CAPATH, NULL);
+    apply_files(settings, handle);
     libcurl.curl_easy_setopt(handle, CURLOPT_NOPROXY, "");
     libcurl.curl_easy_setopt(handle, CURLOPT_USERAGENT, "perun");
     /* libcurl would reuse a dead HTTP/2 connection after a timeout. */
     libcurl.curl_easy_setopt(handle, CURLOPT_HTTP_VERSION, (long)CURL_HTTP_VERSION_1_1);
     libcurl.curl_easy_setopt(handle, CURLOPT_TIMEOUT_MS, (long)settings->timeout_ms);
+}
+
+void http_settings_append_error(const struct http_settings *settings, const struct transfer *transfer, CURLcode result,
+                                struct text_builder *out)
+{
+    text_append_cstr(out,
+                     settings->files_error.length > 0 ? settings->files_error.data : transfer_error(transfer, result));
+    credential_files_rename(&settings->files, out);
 }
 
 static void mask(struct text_builder *response, struct text secret)
@@ -161,4 +189,6 @@ void http_settings_free(struct http_settings *settings)
 {
     connector_params_free(&settings->params);
     text_builder_free(&settings->headers);
+    credential_files_free(&settings->files);
+    text_builder_free(&settings->files_error);
 }

@@ -3,6 +3,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "worker/connectors/api/credential_files.h"
 
 #define RETRY_MS 100
 
@@ -119,7 +120,8 @@ static void on_delivery(rd_kafka_t *handle UNUSED, const rd_kafka_message_t *mes
     *(rd_kafka_resp_err_t *)message->_private = message->err;
 }
 
-rd_kafka_t *kafka_open_handle(struct kafka *kafka, rd_kafka_type_t type, const struct kafka_setting *settings)
+static rd_kafka_t *create_handle(struct kafka *kafka, rd_kafka_type_t type, const struct kafka_setting *settings,
+                                 const struct credential_files *files)
 {
     const struct connector_params *params = &kafka->client->params;
     const struct kafka_setting common[] = {
@@ -129,9 +131,9 @@ rd_kafka_t *kafka_open_handle(struct kafka *kafka, rd_kafka_type_t type, const s
         {"sasl.mechanism", connector_param_or_default(params, "kafka", "sasl_mechanism")},
         {"sasl.username", connector_param(params, "username", NULL)},
         {"sasl.password", connector_param(params, "password", NULL)},
-        {"ssl.ca.location", connector_param(params, "ca_file", NULL)},
-        {"ssl.certificate.location", connector_param(params, "cert_file", NULL)},
-        {"ssl.key.location", connector_param(params, "key_file", NULL)},
+        {"ssl.ca.location", credential_files_path(files, "ca_file", NULL)},
+        {"ssl.certificate.location", credential_files_path(files, "cert_file", NULL)},
+        {"ssl.key.location", credential_files_path(files, "key_file", NULL)},
         {"ssl.endpoint.identification.algorithm", "https"},
         {"socket.nagle.disable", "true"},
         {"socket.keepalive.enable", "true"},
@@ -149,6 +151,20 @@ rd_kafka_t *kafka_open_handle(struct kafka *kafka, rd_kafka_type_t type, const s
     if (handle != NULL) return handle;
     rd.rd_kafka_conf_destroy(conf);
     (void)log_fail(kafka->client, CONNECTION_REFUSED, "Kafka: %s; check the connector's parameters and files", why);
+    credential_files_rename(files, &kafka->client->error);
+    return NULL;
+}
+
+rd_kafka_t *kafka_open_handle(struct kafka *kafka, rd_kafka_type_t type, const struct kafka_setting *settings)
+{
+    OWNED(credential_files) files = {0}; /* librdkafka reads them while it creates the handle. */
+    OWNED(text_builder) why = {0};
+    const struct connector_params *params = &kafka->client->params;
+    /* With GSSAPI, librdkafka would run kinit in a shell. */
+    if (connector_param_check(params, "kafka", "sasl_mechanism", &why) == 0 &&
+        credential_files_load(&files, params, &why) == 0)
+        return create_handle(kafka, type, settings, &files);
+    (void)log_fail(kafka->client, CONNECTION_REFUSED, "%s", text_builder_cstr(&why));
     return NULL;
 }
 

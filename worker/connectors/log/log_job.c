@@ -78,11 +78,8 @@ static const char *work(struct job_thread *thread)
     struct log_job *job = container_of(thread, struct log_job, thread);
     struct log_client *client = &job->client;
     if (!client->is_connected) {
-        OWNED(text_builder) why = {0};
         connector_params_reload(&client->params);
-        client->is_connected = connector_params_check_files(&client->params, &why) == 0
-                                   ? client->driver->connect(client)
-                                   : log_fail(client, CONNECTION_REFUSED, "%s", text_builder_cstr(&why));
+        client->is_connected = client->driver->connect(client);
     }
     if (client->is_connected && (job->work == NULL || job->work(job))) return NULL;
     disconnect(thread);

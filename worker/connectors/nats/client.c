@@ -6,6 +6,7 @@
 
 #include "common/base/mem.h"
 #include "common/catalog/nats_syntax.h"
+#include "worker/connectors/api/credential_files.h"
 
 #define RESPONSE_NODES_MAX 250000u /* A page of a subject list has up to 100,000 entries. */
 #define QUOTE(x) #x
@@ -73,9 +74,11 @@ static natsStatus set_servers(natsOptions *options, const char *list)
     return status;
 }
 
-static natsStatus set_tls(natsOptions *options, const struct connector_params *params)
+static natsStatus set_tls(natsOptions *options, const struct connector_params *params,
+                          const struct credential_files *files)
 {
-    const char *ca = connector_param(params, "ca_file", NULL), *cert = connector_param(params, "cert_file", NULL),
+    const char *ca = credential_files_path(files, "ca_file", NULL),
+               *cert = credential_files_path(files, "cert_file", NULL),
                *name = connector_param(params, "server_name", NULL);
     bool is_tls = ca != NULL || cert != NULL || name != NULL ||
                   strcmp(connector_param_or_default(params, "nats", "tls"), "true") == 0;
@@ -84,13 +87,15 @@ static natsStatus set_tls(natsOptions *options, const struct connector_params *p
     if (status == NATS_OK && ca != NULL) status = libnats.natsOptions_LoadCATrustedCertificates(options, ca);
     if (status == NATS_OK && name != NULL) status = libnats.natsOptions_SetExpectedHostname(options, name);
     if (status == NATS_OK && cert != NULL)
-        status = libnats.natsOptions_LoadCertificatesChain(options, cert, connector_param(params, "key_file", cert));
+        status =
+            libnats.natsOptions_LoadCertificatesChain(options, cert, credential_files_path(files, "key_file", cert));
     return status;
 }
 
-static natsStatus set_credentials(natsOptions *options, const struct connector_params *params)
+static natsStatus set_credentials(natsOptions *options, const struct connector_params *params,
+                                  const struct credential_files *files)
 {
-    const char *file = connector_param(params, "credentials_file", NULL),
+    const char *file = credential_files_path(files, "credentials_file", NULL),
                *token = connector_param(params, "token", NULL);
     if (file != NULL) return libnats.natsOptions_SetUserCredentialsFromFiles(options, file, NULL);
     if (token != NULL) return libnats.natsOptions_SetToken(options, token);
@@ -98,14 +103,18 @@ static natsStatus set_credentials(natsOptions *options, const struct connector_p
                                            connector_param(params, "password", NULL));
 }
 
-static natsStatus open_connection(struct jetstream *js)
+static bool open_connection(struct jetstream *js)
 {
-    const struct log_client *client = js->client;
+    OWNED(credential_files) files = {0}; /* libnats reads them only until it has connected. */
+    OWNED(text_builder) why = {0};
+    struct log_client *client = js->client;
+    if (credential_files_load(&files, &client->params, &why) != 0)
+        return log_fail(client, CONNECTION_REFUSED, "%s", text_builder_cstr(&why));
     natsOptions *options = NULL;
     natsStatus status = libnats.natsOptions_Create(&options);
     if (status == NATS_OK) status = set_servers(options, connector_param(&client->params, "servers", ""));
-    if (status == NATS_OK) status = set_tls(options, &client->params);
-    if (status == NATS_OK) status = set_credentials(options, &client->params);
+    if (status == NATS_OK) status = set_tls(options, &client->params, &files);
+    if (status == NATS_OK) status = set_credentials(options, &client->params, &files);
     if (status == NATS_OK) status = libnats.natsOptions_SetName(options, client->consumer);
     if (status == NATS_OK) status = libnats.natsOptions_SetTimeout(options, client->timeout_ms);
     if (status == NATS_OK) status = libnats.natsOptions_SetWriteDeadline(options, client->timeout_ms);
@@ -114,7 +123,9 @@ static natsStatus open_connection(struct jetstream *js)
     if (status == NATS_OK) status = libnats.natsOptions_SetErrorHandler(options, on_async_error, NULL);
     if (status == NATS_OK) status = libnats.natsConnection_Connect(&js->connection, options);
     libnats.natsOptions_Destroy(options);
-    return status;
+    if (jetstream_check(js, status)) return true;
+    credential_files_rename(&files, &client->error);
+    return false;
 }
 
 int jetstream_load_library(struct text_builder *why)
@@ -134,7 +145,7 @@ bool jetstream_connect(struct log_client *client)
     (void)snprintf(js->inbox, sizeof js->inbox, "_INBOX.%016" PRIx64, rng_seed_from_system());
     text_append_format(&replies, "%s.>", js->inbox);
     /* The sizes of pulls and batches limit the queue of replies. */
-    return jetstream_check(js, open_connection(js)) &&
+    return open_connection(js) &&
            jetstream_check(js, libnats.natsConnection_SubscribeSync(&js->replies, js->connection, replies.data)) &&
            jetstream_check(js, libnats.natsSubscription_SetPendingLimits(js->replies, -1, -1));
 }

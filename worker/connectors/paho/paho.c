@@ -196,7 +196,8 @@ static void paho_connect(struct connection *connection)
     INVARIANT(paho->phase == PHASE_IDLE);
     paho->phase = PHASE_CONNECTING;
     if (paho->is_v5 && !paho->has_spoken_v5) paho->version_probe = mqtt_probe_version(connection, on_v5_ignored);
-    paho_link_connect(&paho->link, &(struct paho_connect){.mqtt = &paho->mqtt,
+    paho_link_connect(&paho->link, &(struct paho_connect){.params = paho->base.options.params,
+                                                          .mqtt = &paho->mqtt,
                                                           .client_id = paho->base.options.session_id,
                                                           .is_v5 = paho->is_v5,
                                                           .is_clean = paho->mqtt.is_clean});
@@ -239,9 +240,11 @@ static void paho_open_final_connection(struct paho *paho)
     OWNED(text_builder) client_id = {0};
     text_append_format(&client_id, "%s%s", paho->base.options.session_id, deletes_session ? "" : "-bye");
     paho->phase = PHASE_FINAL_CONNECTION;
-    paho_link_connect(&paho->link,
-                      &(struct paho_connect){
-                          .mqtt = &paho->mqtt, .client_id = client_id.data, .is_v5 = paho->is_v5, .is_clean = true});
+    paho_link_connect(&paho->link, &(struct paho_connect){.params = paho->base.options.params,
+                                                          .mqtt = &paho->mqtt,
+                                                          .client_id = client_id.data,
+                                                          .is_v5 = paho->is_v5,
+                                                          .is_clean = true});
 }
 
 /* Handles a disconnect during a close. Remaining outputs are sent on a new connection after the next tick. */

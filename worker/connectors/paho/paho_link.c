@@ -238,6 +238,7 @@ void paho_link_free(struct paho_link *link)
     INVARIANT(link->handle == NULL);
     paho_queue_free(&link->messages);
     paho_queue_free(&link->events);
+    credential_files_free(&link->files);
     free(link->slots);
 }
 static void append_uri(struct text_builder *uri, const struct mqtt_options *mqtt)
@@ -279,9 +280,9 @@ static void connect_options_fill_tls(MQTTAsync_SSLOptions *tls, const struct mqt
         tls->protos = link->alpn;
         tls->protos_len = 1u + link->alpn[0];
     }
-    tls->trustStore = mqtt->ca_file;
-    tls->keyStore = mqtt->cert_file;
-    tls->privateKey = mqtt->key_file;
+    tls->trustStore = credential_files_path(&link->files, "ca_file", credential_files_path(&link->files, "ca", NULL));
+    tls->keyStore = credential_files_path(&link->files, "cert_file", NULL);
+    tls->privateKey = credential_files_path(&link->files, "key_file", NULL);
     tls->enableServerCertAuth = 1;
     tls->verify = 1;
 }
@@ -324,7 +325,12 @@ static int handle_connect(struct paho_link *link, const struct paho_connect *con
 }
 void paho_link_connect(struct paho_link *link, const struct paho_connect *connect)
 {
+    OWNED(text_builder) why = {0};
     INVARIANT(link->handle == NULL);
+    if (credential_files_load(&link->files, connect->params, &why) != 0) {
+        connect_failed(link, MQTTASYNC_FAILURE, text_builder_cstr(&why));
+        return;
+    }
     (void)pthread_mutex_lock(&calls_lock);
     int rc = handle_create(link, connect);
     if (rc == MQTTASYNC_SUCCESS) rc = handle_connect(link, connect);

@@ -3,6 +3,7 @@
  * producer. */
 #pragma once
 
+#include "worker/connectors/api/credential_files.h"
 #include <stdbool.h>
 #include <stdint.h>
 
@@ -59,6 +60,7 @@ struct paho_link {
     uint32_t subscribing_count;
     uint64_t position; /* The position of the latest message. Only callbacks use it. */
     uint8_t alpn[256]; /* A length byte and the protocol name. */
+    struct credential_files files; /* Paho reads them on its own thread, while a handle exists. */
     struct paho_queue messages;
     struct paho_queue events;
     struct paho_slot *slots;
@@ -68,6 +70,7 @@ struct paho_link {
     void (*wake)(struct paho_link *link); /* May be called on any thread. */
 };
 struct paho_connect {
+    const struct connector_params *params;
     const struct mqtt_options *mqtt;
     const char *client_id;
     bool is_v5;

@@ -14,6 +14,7 @@
 #include "common/base/mem.h"
 #include "common/base/restricted.h"
 #include "common/base/shared_library.h"
+#include "worker/connectors/api/credential_files.h"
 
 #define CONNECT_TIMEOUT_MS_MAX 10000u
 #define TIMEOUT_MARGIN_MS 500u /* Lets the server report its statement timeout first. */
@@ -198,8 +199,10 @@ static bool wait_for(struct pg_session *session, short events, uint32_t timeout_
 }
 
 /* Sets every credential explicitly. Otherwise libpq would take them from the worker's environment or home directory,
- * and send them to any host that a program names. */
-static void append_conninfo(struct text_builder *out, const struct pg_session *session, const char *host)
+ * and send them to any host that a program names. No Kerberos service has the name in krbsrvname, so a server cannot
+ * obtain a ticket of the worker's account. */
+static void append_conninfo(struct text_builder *out, const struct pg_session *session,
+                            const struct credential_files *files, const char *host)
 {
     const struct connector_params *params = &session->params;
     bool has_files =
@@ -216,12 +219,12 @@ static void append_conninfo(struct text_builder *out, const struct pg_session *s
         {"user", connector_param_or_default(params, "postgres", "username")},
         {"password", connector_param(params, "password", "")},
         {"sslmode", mode},
-        {"sslrootcert", connector_param(params, "ca_file", must_verify ? system_cas : NO_FILE)},
-        {"sslcert", connector_param(params, "cert_file", NO_FILE)},
-        {"sslkey", connector_param(params, "key_file", NO_FILE)},
+        {"sslrootcert", credential_files_path(files, "ca_file", must_verify ? system_cas : NO_FILE)},
+        {"sslcert", credential_files_path(files, "cert_file", NO_FILE)},
+        {"sslkey", credential_files_path(files, "key_file", NO_FILE)},
     };
     text_append_cstr(out, "hostaddr='' options='' passfile=" NO_FILE " gssencmode=disable client_encoding=UTF8"
-                          " keepalives_idle=30 application_name=perun");
+                          " krbsrvname=disabled keepalives_idle=30 application_name=perun");
     for (size_t i = 0; i < ARRAY_COUNT(settings); i++) {
         text_append_format(out, " %s='", settings[i][0]);
         for (const char *at = settings[i][1]; *at != '\0'; at++) {
@@ -262,13 +265,15 @@ static bool fail_login(struct pg_session *session)
     return false;
 }
 
-static bool connect_to(struct pg_session *session, struct text host)
+static bool connect_to(struct pg_session *session, const struct credential_files *files, struct text host)
 {
     OWNED(text_builder) name = {0}, text = {0};
-    /* libpq would connect to the worker's local socket. */
+    /* libpq would connect to a local socket, where the server may trust the worker's account. */
     if (host.length == 0) return pg_fail(session, "", "parameter host has an empty entry; remove it");
+    if (host.data[0] == '/' || host.data[0] == '@')
+        return pg_fail(session, "", "parameter host names a Unix socket; use a host name or address");
     text_append(&name, host);
-    append_conninfo(&text, session, text_builder_cstr(&name));
+    append_conninfo(&text, session, files, text_builder_cstr(&name));
     session->is_established = false;
     PGconn *connection = session->link->connection = pq.PQconnectStart(text_builder_cstr(&text));
     if (pq.PQstatus(connection) == CONNECTION_BAD) return lose_connection(session);
@@ -288,7 +293,7 @@ static bool connect_to(struct pg_session *session, struct text host)
 
 /* libpq would wait forever for a silent host of a list, because its connect_timeout does not apply to PQconnectPoll.
  * The search starts at the host that succeeded last. */
-static bool connect_to_any(struct pg_session *session, struct text list)
+static bool connect_to_any(struct pg_session *session, const struct credential_files *files, struct text list)
 {
     OWNED(text_builder) errors = {0};
     uint32_t count = 1;
@@ -298,7 +303,7 @@ static bool connect_to_any(struct pg_session *session, struct text list)
     for (uint32_t tried = 0; tried < count; tried++, session->host = (session->host + 1) % count) {
         struct text rest = list, host;
         for (uint32_t i = 0; i <= session->host; i++) (void)text_cut(rest, ',', &host, &rest);
-        if (connect_to(session, text_trim(host))) return true;
+        if (connect_to(session, files, text_trim(host))) return true;
         if (count == 1) return false;
         was_reached |= session->was_reached;
         text_append_format(&errors, "%shost %.*s: %s", tried == 0 ? "" : "; ", TEXT_ARGS(text_trim(host)),
@@ -316,11 +321,13 @@ int pg_load_library(struct text_builder *why)
 bool pg_connect(struct pg_session *session)
 {
     OWNED(text_builder) why = {0};
+    OWNED(credential_files) files = {0};
     session->was_reached = session->is_established = session->is_server_full = false;
-    session->was_rejected = pg_load_library(&why) != 0 || connector_params_check_files(&session->params, &why) != 0;
+    session->was_rejected = pg_load_library(&why) != 0 || credential_files_load(&files, &session->params, &why) != 0;
     if (session->was_rejected) return pg_fail(session, "", "%s", text_builder_cstr(&why));
     connector_params_reload(&session->params);
-    if (connect_to_any(session, text_of(connector_param(&session->params, "host", "")))) return true;
+    if (connect_to_any(session, &files, text_of(connector_param(&session->params, "host", "")))) return true;
+    credential_files_rename(&files, &session->error);
     if (session->is_server_full)
         text_append_cstr(&session->error, "; close other clients, or raise max_connections or the CONNECTION LIMIT");
     return false;
