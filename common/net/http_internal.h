@@ -12,6 +12,7 @@
 #define HTTP_STALL_MS 10000u /* A client that reads none of its pending output for this long is disconnected. */
 #define HTTP_INPUT_BYTES_MAX 65536u /* Read-ahead limit while a request is being handled. */
 #define HTTP_GUESTS_BYTES_MAX (32u << 20) /* Memory of all guests, the connections that have not authenticated. */
+#define HTTP_BODIES_BYTES_MAX (64u << 20) /* Memory of the unfinished bodies. See http_request_budget_body. */
 #define HTTP_OUTPUT_BYTES_MAX 65536u /* Pipelined requests wait while this much output is unsent. */
 
 struct http_server {
@@ -28,6 +29,8 @@ struct http_server {
     struct list guests; /* Guest connections that have not been evicted, oldest first, linked by guest_node. */
     size_t guests_bytes; /* The memory of the connections in `guests`. */
     size_t evicted_bytes; /* The memory of evicted connections, which end in the next loop iteration. */
+    struct list bodies; /* Connections with a body in the budget, oldest first, linked by body_node. */
+    size_t bodies_bytes; /* The sum of their body_charged_bytes. */
     uint32_t count; /* Number of HTTP connections plus WebSockets. */
     void (*done)(void *arg);
     void *done_arg;
@@ -49,6 +52,8 @@ struct http_connection {
     enum http_standing standing;
     uint64_t accepted_ms;
     size_t charged_bytes; /* This connection's part of guests_bytes or evicted_bytes. */
+    struct list body_node;
+    size_t body_charged_bytes; /* 0 unless the connection is in `bodies`. */
     struct http_server *server;
     struct net_stream *stream; /* NULL after an upgrade. */
     char peer[NET_ADDRESS_BYTES];
@@ -78,6 +83,7 @@ struct http_request {
     struct bytes_buffer body;
     uint64_t received_ns;
     size_t body_bytes_max; /* The result of on_head. */
+    unsigned body_priority; /* 0 if the body is exempt from the budget. */
     bool has_unread_body;
     bool is_upgrade;
     bool is_chunked; /* The response is streamed with chunked encoding. */

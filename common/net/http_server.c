@@ -18,8 +18,17 @@
 #define TLS_HANDSHAKE_RECORD 0x16 /* The first byte of a TLS connection. No HTTP request starts with it. */
 #define RESPONSE_CONTINUE "HTTP/1.1 100 Continue\r\n\r\n"
 
+static void stop_charging_body(struct http_connection *hc)
+{
+    if (hc->body_charged_bytes == 0) return;
+    hc->server->bodies_bytes -= hc->body_charged_bytes;
+    hc->body_charged_bytes = 0;
+    list_remove(&hc->body_node);
+}
+
 static void finish_within(struct http_connection *hc, uint64_t timeout_ms)
 {
+    stop_charging_body(hc);
     hc->is_closing = true;
     bytes_buffer_free(&hc->in);
     net_stream_finish(hc->stream, timeout_ms);
@@ -206,8 +215,34 @@ static bool check_head(struct http_connection *hc)
     return true;
 }
 
+void http_request_budget_body(struct http_request *request, unsigned priority)
+{
+    request->body_priority = priority;
+}
+
+/* Charges the memory of an unfinished body, and refuses bodies while the budget is exceeded. This may include `hc`. */
+static void charge_body(struct http_connection *hc)
+{
+    struct http_server *server = hc->server;
+    if (hc->request->body_priority == 0) return;
+    size_t bytes = sizeof *hc->request + hc->request->body.capacity + hc->in.capacity;
+    if (hc->body_charged_bytes == 0) list_append(&server->bodies, &hc->body_node);
+    server->bodies_bytes += bytes - hc->body_charged_bytes;
+    hc->body_charged_bytes = bytes;
+    while (server->bodies_bytes > HTTP_BODIES_BYTES_MAX) {
+        struct http_connection *victim = NULL;
+        LIST_EACH (node, &server->bodies) {
+            struct http_connection *other = container_of(node, struct http_connection, body_node);
+            if (victim == NULL || other->request->body_priority < victim->request->body_priority) victim = other;
+        }
+        INVARIANT(victim != NULL);
+        (void)refuse(victim, 503, "overloaded", "too many unfinished request bodies; send the request again");
+    }
+}
+
 static void dispatch(struct http_connection *hc)
 {
+    stop_charging_body(hc);
     hc->request->received_ns = clock_monotonic_ns();
     hc->state = HTTP_RESPONDING;
     hc->server->handler->on_request(hc->server->handler->self, hc->request);
@@ -288,7 +323,10 @@ static bool read_body(struct http_connection *hc)
     enum http_body_result result = http_body_read(&hc->body, &hc->in, &request->body);
     if (result == HTTP_BODY_INVALID) return refuse(hc, 400, "invalid_request", "the chunked encoding is invalid");
     if (request->head.is_chunked && !check_body_size(hc)) return false;
-    if (result == HTTP_BODY_INCOMPLETE) return false;
+    if (result == HTTP_BODY_INCOMPLETE) {
+        charge_body(hc);
+        return false;
+    }
     request->has_unread_body = false;
     dispatch(hc);
     return true;
@@ -350,6 +388,7 @@ static void free_connection(struct http_connection *hc)
     set_count_of_address(loop, hc->peer, count_of_address(loop, hc->peer) - 1);
     http_server_socket_removed(hc->server, &hc->node);
     stop_charging(hc);
+    stop_charging_body(hc);
     loop_task_cancel(&hc->process_task);
     bytes_buffer_free(&hc->in);
     free(hc);
@@ -531,6 +570,7 @@ int http_server_open(struct http_server **out, struct net_loop *loop, const stru
     list_init(&server->connections);
     list_init(&server->sockets);
     list_init(&server->guests);
+    list_init(&server->bodies);
     loop_task_init(&server->done_task, finish_close, server);
     int rc = net_listener_open(&server->listener, &loop->uv, options->bind, options->port, on_accept, server, why_text);
     if (rc != 0) {

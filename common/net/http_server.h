@@ -102,6 +102,9 @@ bool http_request_is_from_peer(const struct http_request *request);
 /* Call when the client has authenticated. Until then, its connection is a guest, which cannot pipeline requests. Guests
  * share a memory budget, and some are closed when it is exceeded. Without on_head, every client is trusted. */
 void http_request_trust(struct http_request *request);
+/* Call in on_head to make the body share a memory budget while it is unfinished. Over the budget, the oldest body with
+ * the lowest `priority` is refused with 503. `priority` must be positive. */
+void http_request_budget_body(struct http_request *request, unsigned priority);
 void *http_request_user(const struct http_request *request);
 void http_request_set_user(struct http_request *request, void *user);
 /* Moves the method, target and headers to a new object that the caller owns, so that they outlive the client's

@@ -226,6 +226,9 @@ static size_t on_head(void *self, struct http_request *http)
     }
     if (!is_route_ok(req, found, match.allow) || !is_rate_ok(req) || !is_key_ok(req) || !is_query_ok(req)) return 0;
     req->on_gone = request_free; /* Nothing runs until the body is complete. */
+    /* A viewer's bodies are refused before those of other roles. */
+    if (req->role != API_ROLE_ADMIN && req->role != API_ROLE_WORKER && !http_request_is_from_peer(http))
+        http_request_budget_body(http, req->role);
     return body_bytes_max(req->handler->flags);
 }
 
@@ -264,6 +267,7 @@ static void on_refuse(void *self, struct http_request *http, unsigned http_statu
         OWNED(text_builder) error = {0};
         memcpy(req->request_id, request_id, sizeof request_id);
         api_append_error(&error, "", code, request_id, NULL);
+        if (http_status == 503) req->audit_class = AUDIT_REFUSAL;
         request_audit(req, http_status, text_builder_view(&error));
     }
     text_append_format(extra_headers,

@@ -5,6 +5,7 @@ import json
 import pathlib
 import re
 import resource
+import select
 import signal
 import socket
 import time
@@ -186,6 +187,31 @@ def test_a_flood_without_a_key_stays_below_the_memory_limit_of_the_chart(kind, t
         status, maps = (pathlib.Path(f"/proc/{process.pid}/{name}").read_text() for name in ("status", "maps"))
         peak_mib = int(re.search(r"VmHWM:\s+(\d+)", status)[1]) >> 10
         assert peak_mib < 192 or re.search("lib[at]san", maps)  # Sanitizers retain freed memory.
+
+
+def test_unfinished_bodies_share_a_budget_that_viewers_lose_first(tmp_path):
+    size = 1_000_000
+    body = b'{"source": ""}'.ljust(size)
+    with keyed(tmp_path, 1) as cluster, contextlib.ExitStack() as stack:
+        node = cluster.coordinators[0]
+
+        def begin(key):
+            request = head(f"POST {API}/validate", key, f"content-length: {size}\r\n")
+            return stack.enter_context(connect(node.port, request + body[:-1]))
+
+        def finish(sock):
+            sock.sendall(body[-1:])
+            return Reader(sock).read_response().status
+
+        admin, operator = begin("admin"), begin("operator")
+        viewers = [begin("viewer") for _ in range(200)]
+        # Each body takes at least 1 MiB of the 64 MiB.
+        refused = wait_until(lambda: len(found := select.select(viewers, [], [], 0)[0]) >= 200 - 64 and found)
+        assert {Reader(sock).read_response().error()["code"] for sock in refused} == {"overloaded"}
+        assert "actor=viewer" in node.process.wait_line("result=overloaded")
+        cluster.deploy("g", {"p": "stream Hot = Reading.where(t > 50)\n"})
+        assert [finish(sock) for sock in (admin, operator)] == [200] * 2
+        assert finish(begin("viewer")) == 200
 
 
 def test_a_flood_of_idle_connections_is_logged_and_does_not_lock_out_another_address(tmp_path):
