@@ -45,7 +45,7 @@ struct header { /* The first line of a backup file. */
     uint64_t index; /* Index of the last log entry that the snapshot includes. */
     uint64_t made_at_ms;
     uint64_t bytes; /* Number of bytes between the header line and the checksum line. */
-    char *salt; /* Salt for key derivation. NULL if the backup is unencrypted and therefore has no secrets. */
+    char *salt; /* Salt for key derivation. NULL if the backup is unencrypted. */
 };
 
 static const struct fields *header_fields(void)
@@ -79,7 +79,7 @@ struct backup_task {
     struct control *control;
     struct forked_child copy;
     struct header header;
-    char *passphrase; /* NULL for a backup without secrets. */
+    char *passphrase; /* NULL for an unencrypted backup. */
     struct bytes_buffer file;
     void (*done)(void *arg, struct bytes file);
     void *arg;
@@ -175,6 +175,7 @@ struct backup { /* A backup that is being read. */
     struct control *control; /* NULL if the backup is encrypted and no passphrase was given. */
     struct archive_key key; /* Valid if the backup is encrypted and `control` is set. */
     struct map states; /* Maps pipeline ids to struct archived_state. */
+    struct map exposed; /* The set of the programs whose secrets the workers have found in the states. */
 };
 
 static void backup_free(struct backup *backup)
@@ -183,6 +184,7 @@ static void backup_free(struct backup *backup)
     control_free(backup->control);
     MAP_EACH (entry, &backup->states) free(entry->value);
     map_free(&backup->states);
+    map_free(&backup->exposed);
 }
 
 static int refuse(int rc, struct text_builder *why, const char *message)
@@ -296,6 +298,9 @@ static struct archived_state *add_state(struct backup *backup, struct bytes desc
                                        .epoch = json_u64_or(json, "epoch", 0),
                                        .index = json_u64_or(json, "index", 0),
                                        .taken_at_ms = json_u64_or(json, "taken_at_ms", 0)};
+    struct text name;
+    for (const struct json *item = json_first(json_get(json, "exposed")); item != NULL; item = json_next(item))
+        if (json_as_text(item, &name) == 0) (void)map_put(&backup->exposed, name, backup);
     text_builder_clear(id);
     text_append_cstr(id, json_text_or(json, "pipeline_id", ""));
     json_free(json);
@@ -390,7 +395,7 @@ static void put_states(struct json_writer *w, const struct backup *backup)
     json_end_array(w);
 }
 
-static void describe(const struct backup *backup, struct text_builder *out)
+static void describe(struct backup *backup, struct text_builder *out)
 {
     const struct header *header = &backup->header;
     struct json_writer w = json_writer_of(out);
@@ -405,7 +410,7 @@ static void describe(const struct backup *backup, struct text_builder *out)
     if (backup->control != NULL) put_states(&w, backup);
     if (header->salt == NULL) {
         json_field_array(&w, "exposed");
-        backup_put_exposed(&w, backup->control);
+        backup_put_exposed(&w, backup->control, &backup->exposed);
         json_end_array(&w);
     }
     json_end_object(&w);

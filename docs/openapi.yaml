@@ -2244,7 +2244,11 @@ schemas:
     optional: [client_ids]
   Export:
     properties:
-      {pipeline_id: string, parts: integer, epoch: integer, index: integer, taken_at_ms: integer, events_processed: integer}
+      {pipeline_id: string, parts: integer, epoch: integer, index: integer, taken_at_ms: integer, events_processed: integer,
+       exposed: {items: string}}
+    optional: [exposed]
+    describe:
+      exposed: The programs, as GROUP/PIPELINE, whose secrets are in the state.
 
   Checkpoint: {properties: {pipeline_id: string, checkpoint: CheckpointState, events_processed: integer}}
   DiscardedQueue:

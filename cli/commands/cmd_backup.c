@@ -79,16 +79,11 @@ static void print_names(const struct json *summary, const char *key, const char 
     printf("\n");
 }
 
-static bool exposes_secrets(const struct json *summary)
-{
-    return json_count(json_get(summary, "exposed")) > 0;
-}
-
 static void print_exposed(const struct json *summary)
 {
-    if (!exposes_secrets(summary)) return;
+    if (json_count(json_get(summary, "exposed")) == 0) return;
     print_names(summary, "exposed", "warning: the state can contain the secrets of these programs");
-    printf("a stream uses the constant of a secret (W049); correct the programs, or save with --passphrase-file\n");
+    printf("use file: or env: references or connectors of the cluster, or save with --passphrase-file\n");
 }
 
 static bool is_included(const struct json *state)
@@ -333,14 +328,13 @@ static int write_complete_backup(struct saving *s)
 static void print_saved(const struct saving *s, const struct json *summary)
 {
     const struct json *states = json_get(summary, "states");
-    const char *secrets = exposes_secrets(summary) ? "unencrypted" : "without secrets";
     uint32_t included = 0;
     for (const struct json *state = json_first(states); state != NULL; state = json_next(state))
         included += is_included(state);
     printf("%s: log index %" PRIu64 ", groups: %u, connectors: %u, states: %u of %u, %s, %jd bytes\n", s->path,
            json_u64_or(summary, "index", 0), json_count(json_get(summary, "groups")),
            json_count(json_get(summary, "connectors")), included, json_count(states),
-           s->passphrase == NULL ? secrets : "with secrets, encrypted", (intmax_t)ftello(s->archive.file));
+           s->passphrase == NULL ? "unencrypted" : "with secrets, encrypted", (intmax_t)ftello(s->archive.file));
     print_exposed(summary);
 }
 

@@ -96,6 +96,11 @@ static int describe_export(struct call *call, struct host_export_request request
     json_field_u64(w, "index", export.version.index);
     json_field_u64(w, "taken_at_ms", export.taken_at_ms);
     json_field_u64(w, "events_processed", export.events);
+    if (export.exposed != NULL && export.exposed->count > 0) {
+        json_field_array(w, "exposed");
+        MAP_EACH (entry, export.exposed) json_put_cstr(w, entry->key);
+        json_end_array(w);
+    }
     json_end_object(w);
     call_respond_json(call, 200);
     return 0;

@@ -212,6 +212,8 @@ struct host_export {
     struct state_version version;
     uint64_t taken_at_ms; /* Wall-clock time. */
     uint64_t events; /* The inputs that the open runner has processed. */
+    /* The set of the programs, as "group/pipeline", whose secrets are in the state. Borrowed until the next call. */
+    const struct map *exposed;
 };
 /* Starts an export or describes it. Repeat the call until out->parts is set. Returns ERR_NOT_FOUND if this worker has
  * no usable state, and ERR_BUSY while the pipeline is being changed. Other errors mean a lack of resources. */

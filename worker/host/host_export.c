@@ -7,6 +7,8 @@
 #include "worker/buffer/segment_file.h"
 #include "worker/host/host_internal.h"
 #include "worker/replication/fork_snapshot.h"
+#include "worker/runtime/state/copy_program.h"
+#include "worker/runtime/state/snapshot.h"
 
 #define EXPORTS_MAX 4u /* Each export keeps a serialized state in memory. */
 #define IDLE_MS 30000u /* An export ends this long after its last request. */
@@ -24,6 +26,7 @@ struct state_export {
     struct forked_child child;
     struct bytes_buffer state; /* A savepoint, or the result of pipeline_write_state. */
     struct bytes_buffer segments; /* The ids of the segment files, as an array of uint64_t. */
+    struct map exposed; /* See host_export.exposed. */
     struct host_export description;
     int rc;
 };
@@ -33,6 +36,7 @@ static void export_free(struct state_export *export)
     list_remove(&export->node);
     bytes_buffer_free(&export->state);
     bytes_buffer_free(&export->segments);
+    map_free(&export->exposed);
     free(export->pipeline_id);
     free(export);
 }
@@ -57,10 +61,24 @@ static int serialize(void *self, struct bytes_buffer *out)
     return 0;
 }
 
+static void find_secrets(struct state_export *export)
+{
+    struct bytes state = savepoint_state(&(struct savepoint){.bytes = export->state}), members = {0}, program;
+    struct stored_place place;
+    (void)snapshot_take_members(&state, &members);
+    while (feed_take_place(&members, &(struct text){0}, &place)) {
+        copy_program_note_secrets(&export->exposed, place.program);
+        if (snapshot_alarm_program(place.snapshot, &(uint64_t){0}, &program))
+            copy_program_note_secrets(&export->exposed, program);
+    }
+    if (snapshot_alarm_program(state, &(uint64_t){0}, &program)) copy_program_note_secrets(&export->exposed, program);
+}
+
 static void on_collect(uv_work_t *work)
 {
     struct state_export *export = container_of(work, struct state_export, work);
     if (export->child.process != 0) export->rc = forked_child_finish(&export->child, &export->state);
+    if (export->rc == 0 && !export->is_engine_only) find_secrets(export);
 }
 
 static void on_collected(uv_work_t *work, int status UNUSED)
@@ -116,7 +134,8 @@ static void take_stored(struct state_export *export, const struct savepoint *sav
         segment_files_list(segment_directory(&directory, state_dir, export->pipeline_id), &export->segments);
     export->description =
         (struct host_export){.version = savepoint_head(savepoint)->version, .taken_at_ms = clock_wall_ms()};
-    export->expires_ms = clock_monotonic_ms() + IDLE_MS;
+    export->host->jobs++;
+    on_taken(&export->task);
 }
 
 static struct state_export *export_new(struct host *host, const char *pipeline_id, struct host_export_request request)
@@ -198,6 +217,7 @@ int host_export(struct host *host, const char *pipeline_id, struct host_export_r
     if (export->expires_ms == 0) return 0;
     int rc = export->rc;
     export->description.parts = parts_count(export);
+    export->description.exposed = &export->exposed;
     if (rc == 0)
         *out = export->description;
     else

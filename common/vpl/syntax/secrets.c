@@ -2,6 +2,7 @@
 #include "common/vpl/syntax/secrets.h"
 
 #include "common/catalog/connector_params.h"
+#include "common/base/limits.h"
 #include "common/base/map.h"
 #include "common/vpl/syntax/expand.h"
 #include "common/vpl/syntax/lexer.h"
@@ -336,16 +337,29 @@ void vpl_append_masked(struct text_builder *out, struct text source)
     append_masked(out, source, NULL);
 }
 
+static bool expands_to(struct text source, struct text expected)
+{
+    struct front front = {.source = source, .options = &check_options};
+    bool is_equal = expand_source(&front) && text_equal(front.source, expected);
+    arena_free(&front.arena);
+    return is_equal;
+}
+
 void vpl_append_replaced(struct text_builder *out, struct text source, const struct vpl_replacement *replacement)
 {
-    OWNED(text_builder) masked = {0};
+    OWNED(text_builder) masked = {0}, expanded = {0}, with_loops = {0};
     struct front front = {.source = source, .options = &check_options};
     vpl_append_masked(&masked, source);
-    if (text_equal(text_builder_view(&masked), source))
+    if (text_equal(text_builder_view(&masked), source)) {
         text_append(out, source);
-    else
-        append_masked(out, expand_source(&front) ? front.source : source, replacement);
+        return;
+    }
+    append_masked(&expanded, expand_source(&front) ? front.source : source, replacement);
     arena_free(&front.arena);
+    bool is_too_large = expanded.length > LIMIT_VPL_SOURCE_BYTES_MAX;
+    if (is_too_large) append_masked(&with_loops, source, replacement);
+    bool keeps_loops = is_too_large && expands_to(text_builder_view(&with_loops), text_builder_view(&expanded));
+    text_append(out, text_builder_view(keeps_loops ? &with_loops : &expanded));
 }
 
 void vpl_append_blanked(struct text_builder *out, struct text source)

@@ -28,7 +28,8 @@ struct vpl_replacement {
     bool keeps_globals; /* Replace only the values that are written in a connector declaration. */
 };
 /* Like vpl_append_masked(), for a program that must still run. Loops are expanded if the program has secrets, so that
- * each connector gets its own values. Secrets in comments are masked. */
+ * each connector gets its own values. They are kept if the result would be too large to compile, and if that gives the
+ * same program. Secrets in comments are masked. */
 void vpl_append_replaced(struct text_builder *out, struct text source, const struct vpl_replacement *replacement);
 
 /* True if any connector parameter is masked. */

@@ -118,29 +118,37 @@ static void put_if_missing(struct json_writer *w, const struct connector_spec *c
     if (line.length > 0) json_put_text(w, text_builder_view(&line));
 }
 
-static void put_programs(struct json_writer *w, const struct control *c, bool (*is_listed)(struct text source))
+/* Adds "group/pipeline" to the set `names` for each program that `is_listed` selects, and writes the set. */
+static void put_programs(struct json_writer *w, const struct control *c, bool (*is_listed)(struct text source),
+                         struct map *names)
 {
     MAP_EACH (entry, &c->groups) {
         const struct group *group = entry->value;
         for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
             const struct spec_pipeline *pipeline = &group->spec->pipelines.items[i];
             OWNED(text_builder) line = {0};
-            text_append_format(&line, "program %s/%s", group->name, pipeline->name);
-            if (is_listed(text_of(pipeline->source))) json_put_text(w, text_builder_view(&line));
+            text_append_format(&line, "%s/%s", group->name, pipeline->name);
+            if (is_listed(text_of(pipeline->source))) (void)map_put_cstr(names, line.data, names);
         }
+    }
+    MAP_EACH (entry, names) {
+        OWNED(text_builder) line = {0};
+        text_append_format(&line, "program %s", entry->key);
+        json_put_text(w, text_builder_view(&line));
     }
 }
 
 void backup_put_missing(struct json_writer *w, const struct control *c)
 {
+    OWNED(map) names = {0};
     if (connector_param_is_masked(text_of(c->scaling.webhook_url))) json_put_cstr(w, "scaling policy: webhook_url");
     MAP_EACH (entry, &c->connectors) put_if_missing(w, &((const struct connector *)entry->value)->spec);
-    put_programs(w, c, vpl_has_masked_secrets);
+    put_programs(w, c, vpl_has_masked_secrets, &names);
 }
 
-void backup_put_exposed(struct json_writer *w, const struct control *c)
+void backup_put_exposed(struct json_writer *w, const struct control *c, struct map *names)
 {
-    put_programs(w, c, vpl_has_shared_secret);
+    put_programs(w, c, vpl_has_shared_secret, names);
 }
 
 /* ---- Restored state ---- */

@@ -9,8 +9,9 @@ void backup_hide_secrets(struct control *c);
 /* Writes one JSON array element for each object whose secrets must be entered again after a restore, for example
  * "connector mq: password" or "program grp/px". */
 void backup_put_missing(struct json_writer *w, const struct control *c);
-/* Like backup_put_missing, for the programs whose state can contain a secret that workers cannot replace. */
-void backup_put_exposed(struct json_writer *w, const struct control *c);
+/* Like backup_put_missing, for the programs whose state can contain a secret that workers cannot replace. `names` is
+ * the set of those that workers have reported, as "group/pipeline". Adds the programs with warning W049 to it. */
+void backup_put_exposed(struct json_writer *w, const struct control *c, struct map *names);
 
 /* The folder of a data directory that has the state in a restored backup. */
 #define BACKUP_PARTS_DIRECTORY "restored"

@@ -157,7 +157,7 @@ void api_scaling_tick(struct api *api, uint64_t now_ms)
     const struct scaling_policy *policy = &control->scaling;
     struct scaling_advice advice;
     if (policy->webhook_url == NULL || api->webhook_call != NULL || !backend_is_leader(api->backend)) return;
-    /* A backup without secrets restores a masked URL, and lists it as missing. */
+    /* An unencrypted backup restores a masked URL, and lists it as missing. */
     if (connector_param_is_masked(text_of(policy->webhook_url))) return;
     if (api->webhook_posted_ms != 0 && now_ms - api->webhook_posted_ms < (uint64_t)policy->cooldown_s * 1000) return;
     scaling_advise(control, &advice);

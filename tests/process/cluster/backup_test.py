@@ -186,7 +186,7 @@ def test_backup_is_a_prefix_of_the_writes_that_includes_all_acknowledged_ones():
         writer.join()
 
 
-def test_backup_without_secrets_lists_them_and_works_once_they_are_supplied():
+def test_an_unencrypted_backup_lists_its_secrets_and_works_once_they_are_supplied():
     with Cluster(coordinators=1, workers=1) as old:
         path = old.folder / "c.backup"
         old.add_mqtt_connector(username="u", password=SECRET)

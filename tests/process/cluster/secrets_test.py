@@ -468,7 +468,28 @@ def test_a_secret_in_a_template_survives_a_takeover_and_the_backup_reports_it(tm
         wait_until(lambda: len(web.events()) >= 2, 60, "the queued outputs")
         assert {request.path for request in web.requests} == {"/tulip"}
         report = must(cluster, "backup", "save", tmp_path / "backup")
-        assert "without secrets" not in report and "program g/p" in report
+        assert ", unencrypted, " in report and "programs (2): program g/p, program g/q\n" in report
+
+
+def test_a_backup_omits_the_secret_of_a_large_loop_or_names_the_rule(tmp_path):
+    padding = " or ".join(f"(zone{n}_celsius > 80 and zone{n}_is_heating)" for n in range(60))
+    streams = (
+        f'for i in 0..30:\n    stream Hot{{i}} = All.where(id == {{i}}).alarm(when: {padding}).to(mq, topic: "o")\n'
+    )
+    connectors = {
+        "fixed": 'connector web1 = http(url: "http://127.0.0.1:1", token: "tulip-fixed")\n',
+        "varying": 'for n in 0..2:\n    connector web{n} = http(url: "http://127.0.0.1:1", token: "tulip-{n}")\n',
+    }
+    common = f'stream All = R.from(mq, topic: "in")\nstream Web = All.where(id < 0).to(web1)\n{streams}'
+    with Cluster(coordinators=1, workers=1) as cluster:
+        cluster.add_mqtt_connector()
+        pipelines = [{"name": name, "source": source + common} for name, source in connectors.items()]
+        deploy(cluster, {"connectors": [], "pipeline_groups": [{"pipelines": pipelines}]})
+        for command in ["save", "--force"], ["inspect"]:
+            report = must(cluster, "backup", *command, tmp_path / "backup")
+            assert "the secrets of these programs (1): program g/varying\n" in report
+        content = (tmp_path / "backup").read_bytes()
+        assert b"tulip-fixed" not in content and b"tulip-{n}" in content
 
 
 @pytest.mark.parametrize("backup, has_disk", [("encrypted", True), ("plain", False)])

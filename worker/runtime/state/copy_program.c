@@ -255,6 +255,25 @@ bool copy_program_is_masked(struct bytes program)
     return codec.has_failed || codec.is_source_masked != 0;
 }
 
+/* Placeholders are numbered in order, so replacing them again gives the same source. */
+void copy_program_note_secrets(struct map *names, struct bytes program)
+{
+    OWNED(arena) arena = {0};
+    OWNED(text_builder) source = {0}, name = {0};
+    struct placeholders placeholders = {.arena = &arena};
+    struct run_assignment copy;
+    if (!copy_program_read(&copy, &arena, program) || copy.source == NULL) return;
+    for (uint32_t i = 0; i < copy.connectors_count; i++) {
+        struct connector_def connector = copy.connectors[i];
+        replace_params(&placeholders, &connector);
+    }
+    vpl_append_replaced(&source, text_of(copy.source),
+                        &(struct vpl_replacement){&placeholders, append_without_secrets, false});
+    map_free(&placeholders.numbers);
+    text_append_format(&name, "%s/%.*s", copy.group, (int)strcspn(copy.name, "+#"), copy.name);
+    if (!text_is(text_builder_view(&source), copy.source)) (void)map_put_cstr(names, name.data, names);
+}
+
 void copy_program_append(struct bytes_buffer *out, struct runner_spec environment, struct bytes program)
 {
     OWNED(arena) arena = {0};

@@ -4,15 +4,19 @@
 #pragma once
 
 #include "common/base/arena.h"
+#include "common/base/map.h"
 #include "worker/runtime/runner.h"
 
 /* Appends the fields of from.spec that determine the engine and the channels. Secrets are replaced by placeholders,
- * because a replay does not connect. A secret in the source stays only if the state or the results depend on it, which
- * is logged. `session_record` is runner.sessions, or NULL if there is no program. May compile the program. */
+ * because a replay does not connect. A secret in the source stays only if the program would otherwise differ or not
+ * compile, which is logged. `session_record` is runner.sessions, or NULL if there is no program. May compile the
+ * program. */
 void copy_program_write(struct bytes_buffer *out, struct runner_spec from, const char *session_record);
 /* Appends an encoded program, and replaces the secrets that release 0.3 left in its source. */
 void copy_program_append(struct bytes_buffer *out, struct runner_spec environment, struct bytes program);
 bool copy_program_is_masked(struct bytes program); /* True if copy_program_append would change nothing. */
+/* Adds "group/pipeline" to the set `names` if the source of the program still contains a secret. */
+void copy_program_note_secrets(struct map *names, struct bytes program);
 /* Decodes the assignment. Returns false if the bytes are malformed. *out points into `arena`. */
 bool copy_program_read(struct run_assignment *out, struct arena *arena, struct bytes in);
 /* Sets the program of the runner's log from runner.assignment. Call after the last runner_inherit. */
