@@ -69,6 +69,16 @@ static bool store_audit_line(const struct supervisor *supervisor, struct text li
     return is_stored;
 }
 
+/* True if stderr is connected to the journal (systemd.exec(5)). The variable alone may have been inherited. */
+static bool is_stderr_journal(void)
+{
+    char stream[48];
+    struct stat status;
+    if (fstat(STDERR_FILENO, &status) != 0) return false;
+    snprintf(stream, sizeof stream, "%ju:%ju", (uintmax_t)status.st_dev, (uintmax_t)status.st_ino);
+    return text_is(text_of(getenv("JOURNAL_STREAM")), stream);
+}
+
 /* Copies a message without the fields that only matter for the analysis of a cluster's complete log. */
 static void append_condensed(struct text_builder *out, struct text message)
 {
@@ -117,7 +127,8 @@ static void print_log_line(struct supervisor *supervisor, struct text line)
     if (!is_log) {
         fprintf(stderr, "%.*s\n", TEXT_ARGS(line));
     } else if (text_is(event, "audit")) {
-        if (!store_audit_line(supervisor, line)) supervisor_print("audit: %.*s", TEXT_ARGS(message));
+        if (!store_audit_line(supervisor, line) || is_stderr_journal())
+            supervisor_print("audit: %.*s", TEXT_ARGS(message));
     } else if (text_is(event, "pipeline_print")) {
         supervisor_print("%.*s", TEXT_ARGS(message));
     } else {

@@ -252,6 +252,18 @@ def test_the_audit_file_has_one_line_for_each_edit_and_read(tmp_path, plant):
     ]
 
 
+@pytest.mark.parametrize("is_journal", [True, False])
+def test_audit_events_are_also_printed_if_stderr_is_the_journal(tmp_path, plant, is_journal):
+    site = RunProcess(tmp_path, "site")
+    stream = "/proc/$$/fd/2" if is_journal else "/dev/null"
+    site.argv = ["sh", "-c", f'JOURNAL_STREAM=$(stat -L -c %d:%i {stream}) exec "$@"', "sh", *site.argv]
+    with site:
+        assert site.api.post("pipeline-groups/site/pause", {}).status == 200
+        assert site.terminate() == 0
+    assert "\n".join(site.lines).count("action=group_pause") == is_journal
+    assert (plant.site / ".perun/audit.log").read_text().count("action=group_pause") == 1
+
+
 def test_changes_while_stopped_destroy_state_only_on_request(tmp_path, plant):
     def run(*flags):
         with RunProcess(tmp_path, "site", *flags) as site:
