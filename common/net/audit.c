@@ -10,6 +10,7 @@
 #include "common/net/internal.h"
 
 #define NAME_BYTES_MAX 160u /* The limit for one encoded part. Three parts fit in a log field. */
+#define VALUE_BYTES_MAX 400u /* The limit for another encoded value. Every host name fits. */
 #define PATH_BYTES_MAX 400u /* No further segment is added to an encoded path of this length. */
 
 struct audit { /* Exists only while its summary has entries, so an idle process has no timer. */
@@ -53,6 +54,7 @@ static void print(const struct audit_record *record)
     if (record->count != 0) text_append_format(&line, " count=%" PRIu64, record->count);
     if (record->detail != NULL) append_field(&line, "detail", record->detail);
     if (record->method != NULL) append_request(&line, record);
+    if (record->fields != NULL) text_append_cstr(&line, record->fields);
     bool is_warning =
         record->class == AUDIT_REFUSAL || (record->class == AUDIT_KEYS && strcmp(record->result, AUDIT_OK) != 0);
     log_event_at(is_warning ? LOG_WARN : LOG_INFO, EVENT_AUDIT, "%s", text_builder_cstr(&line));
@@ -118,15 +120,25 @@ void audit_log_keys(const char *action, const char *object, bool is_ok, const ch
 }
 
 /* Quoting would not be enough, because tools search the log for phrases and for `name=value`. */
+static void append_encoded(struct text_builder *out, struct text value, const char *plain, size_t bytes_max)
+{
+    size_t end = out->length + bytes_max;
+    for (size_t i = 0; i < value.length && out->length < end; i++) {
+        unsigned char c = (unsigned char)value.data[i];
+        if (isalnum(c) || (c != '\0' && strchr(plain, c) != NULL))
+            text_append_char(out, (char)c);
+        else
+            text_append_format(out, "%%%02X", c);
+    }
+}
+
 void audit_append_name(struct text_builder *object, struct text part)
 {
     if (part.length > 0 && object->length > 0) text_append_char(object, '/');
-    size_t end = object->length + NAME_BYTES_MAX;
-    for (size_t i = 0; i < part.length && object->length < end; i++) {
-        unsigned char c = (unsigned char)part.data[i];
-        if (isalnum(c) || (c != '\0' && strchr("._-#@:", c) != NULL))
-            text_append_char(object, (char)c);
-        else
-            text_append_format(object, "%%%02X", c);
-    }
+    append_encoded(object, part, "._-#@:", NAME_BYTES_MAX);
+}
+
+void audit_append_value(struct text_builder *out, struct text value)
+{
+    append_encoded(out, value, "._-#@:/[]", VALUE_BYTES_MAX);
 }

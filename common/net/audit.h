@@ -17,3 +17,5 @@ void audit_log_keys(const char *action, const char *object, bool is_ok, const ch
 /* Appends a part to the name of an object, after a slash if it is not the first. Ignores an empty part. Long parts are
  * truncated, and all bytes other than letters, digits and ._-#@: are percent-encoded. */
 void audit_append_name(struct text_builder *object, struct text part);
+/* Appends a value that a client or a device has chosen. Encodes it like a part of a name, but also keeps /[] */
+void audit_append_value(struct text_builder *out, struct text value);

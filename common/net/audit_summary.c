@@ -79,19 +79,7 @@ static bool take_anonymous_line(struct audit_summary *summary, bool is_first, ui
     return true;
 }
 
-static bool add_success(struct audit_summary *summary, const struct event *event)
-{
-    struct entry *entry = entry_for(&summary->others, event, ALL_FIELDS, AUDIT_ENTRIES_MAX);
-    if (entry == NULL) return true;
-    bool has_line = entry->lines_count < (event->class == AUDIT_READ ? AUDIT_READ_LINES : 1);
-    if (has_line)
-        entry->lines_count++;
-    else
-        add_count(entry, event, 1);
-    return has_line;
-}
-
-static bool add_failure(struct audit_summary *summary, const struct event *event, uint64_t now_ms)
+static bool add_for_client(struct audit_summary *summary, const struct event *event, uint64_t now_ms)
 {
     OWNED(text_builder) key = {0};
     bool is_anonymous = strcmp(event->fields[FIELD_ACTOR], AUDIT_ANONYMOUS) == 0;
@@ -117,10 +105,23 @@ static bool add_failure(struct audit_summary *summary, const struct event *event
     return has_line;
 }
 
+static bool add_success(struct audit_summary *summary, const struct event *event, uint64_t now_ms)
+{
+    struct entry *entry = entry_for(&summary->others, event, ALL_FIELDS, AUDIT_SUCCESSES_MAX);
+    if (entry == NULL) return add_for_client(summary, event, now_ms);
+    bool has_line = entry->lines_count < (event->class == AUDIT_READ ? AUDIT_READ_LINES : 1);
+    if (has_line)
+        entry->lines_count++;
+    else
+        add_count(entry, event, 1);
+    return has_line;
+}
+
 bool audit_summary_add(struct audit_summary *summary, const struct audit_record *record, uint64_t now_ms)
 {
     struct event event = event_of(record);
-    return strcmp(record->result, AUDIT_OK) == 0 ? add_success(summary, &event) : add_failure(summary, &event, now_ms);
+    return strcmp(record->result, AUDIT_OK) == 0 ? add_success(summary, &event, now_ms)
+                                                 : add_for_client(summary, &event, now_ms);
 }
 
 static void report_entry(const struct entry *entry, void (*report)(const struct audit_record *record))

@@ -4,6 +4,7 @@
  * - A successful event is a repeat if all its fields except the request id are equal.
  * - Refusals and failures are counted for each client and result, because the client chooses their action and object.
  *   A client is the name of a key, or the address if there is no key.
+ * - If the summary is full, new successful events are counted in the same way.
  * - Clients without a key share one allowance of lines, because they can use any number of addresses. A part of it is
  *   reserved for the first refusal of an address. */
 #pragma once
@@ -12,7 +13,8 @@
 #include "common/net/audit_record.h"
 
 #define AUDIT_PERIOD_MS 60000u
-#define AUDIT_ENTRIES_MAX 4096u /* For each of the two maps. */
+#define AUDIT_ENTRIES_MAX 4096u /* Entries of addresses without a key. */
+#define AUDIT_SUCCESSES_MAX 1024u /* Entries of different successful events. */
 #define AUDIT_READ_LINES 5u /* Lines for equal events of AUDIT_READ before they are counted. */
 #define AUDIT_CLIENT_LINES 8u /* Lines for the different refusals of one client in a period. */
 #define AUDIT_ANONYMOUS_BURST 16u /* The shared allowance, of which half is reserved. */

@@ -316,6 +316,8 @@ void api_free(struct api *api)
         request_free(req);
     }
     rate_limit_free(&api->rate_limit);
+    MAP_EACH (entry, &api->audit_full_ms) free(entry->value);
+    map_free(&api->audit_full_ms);
     for (size_t i = 0; i < ARRAY_COUNT(api->peers); i++) text_builder_free(&api->peers[i].own_conditions);
     free(api);
 }

@@ -133,6 +133,8 @@ void request_free(struct request *req)
     json_free(req->body);
     http_request_free(req->received);
     text_builder_free(&req->response);
+    text_builder_free(&req->audit_fields);
+    map_free(&req->destinations);
     arena_free(&req->arena);
     free(req);
     if (may_have_waiters) backend->wake(backend->self); /* Wake requests that wait on the same idempotency key. */
@@ -559,7 +561,7 @@ static void relay(struct request *req, const struct http_response *response)
         if (value != NULL) request_header(req, names[i], value);
     }
     if (index == NULL || text_parse_u64(text_of(index), UINT64_MAX, &req->relayed_index) != 0) req->relayed_index = 0;
-    req->is_audited = true;
+    req->is_audited = req->destinations.count == 0; /* This node may have checked the edit while it was the leader. */
     defer_response(req, response->status, type == NULL ? API_JSON : type, response->body);
     request_wait(req, req->deadline_ms, poll_applied_locally);
 }
@@ -782,7 +784,7 @@ void request_execute(struct request *req)
     reset_attempt(req);
     if ((req->handler->flags & ROUTE_WRITE) != 0) {
         req->is_unconfirmed = true;
-        if (check_idempotency_key(req)) req->handler->handle(req);
+        if (request_audit_admit(req) && check_idempotency_key(req)) req->handler->handle(req);
     } else if (backend->barrier(backend->self, LIMIT_LEADER_WAIT_MS, on_barrier, req) != 0) {
         request_fail(req, 421, "not_leader", "Not the leader coordinator: the read could not be confirmed");
     }
@@ -874,6 +876,7 @@ void request_propose(struct request *req, struct command *command, request_appli
     command->request_id = command_text(command, text_of(req->request_id));
     int rc = req->api->is_storage_full ? ERR_STORAGE_FULL
                                        : backend->propose(backend->self, command, commit_ms(req), on_proposed, req);
+    req->may_have_effect |= rc == 0 && command->kind != COMMAND_REQUEST_RECORDED;
     command_free(command);
     switch (rc) {
     case 0: return;

@@ -17,7 +17,9 @@
 
 #include "common/base/arena.h"
 #include "common/base/list.h"
+#include "common/base/map.h"
 #include "common/json/value.h"
+#include "common/model/connector_def.h"
 #include "common/net/api.h"
 #include "common/net/audit_record.h"
 #include "common/net/loop.h"
@@ -95,6 +97,9 @@ struct request {
     const char *address; /* The client's IP address, also if the request was forwarded. */
     enum audit_class audit_class; /* That of the route, or AUDIT_NONE if the request changes and reveals nothing. */
     bool is_audited; /* This node or the leader has passed the request to the audit log. */
+    bool may_have_effect; /* A change has been proposed or sent to a worker, so the request has its own audit line. */
+    struct text_builder audit_fields; /* See audit_record.fields. */
+    struct map destinations; /* The set of the encoded addresses that workers may have contacted for the request. */
     struct json *body; /* Owned. NULL if the request has no body. */
     struct request_key key;
     uint64_t started_us; /* Monotonic time at which the last byte of the request arrived. */
@@ -168,6 +173,11 @@ void request_add_common_headers(struct request *req);
 /* Passes the request to the audit log, unless that has been done. Streams must call this when they start. `body` is
  * the response. Status 0 means that the process ends without a response. */
 void request_audit(struct request *req, unsigned status, struct text body);
+/* Responds with 429 and returns false if an operator key has used up its allowance of audit lines. */
+bool request_audit_admit(struct request *req);
+/* Call before a worker connects with settings that are not stored. The audit log then has their addresses. If the
+ * request has too many addresses, responds with 400 and returns false. */
+bool request_audit_destinations(struct request *req, const struct connector_def *connector);
 
 /* ---- Waiting ---- */
 /* Allocates zeroed handler state and stores it in req->state. The memory is freed with the request. */

@@ -41,17 +41,18 @@ static void call_audit(struct call *call, unsigned status, const char *result)
     if (call->is_audited) return;
     call->is_audited = true;
     audit_append_name(&object, text_of(call->id));
-    audit_log(call->api->loop,
-              &(struct audit_record){.class = audit_is_refusal(status) ? AUDIT_REFUSAL : handler->audit_class,
-                                     .action = handler->name,
-                                     .object = text_builder_cstr(&object),
-                                     .actor = call->actor,
-                                     .address = call->address,
-                                     .result = result,
-                                     .status = status,
-                                     .method = http_method_name(call->method),
-                                     .path = call->path,
-                                     .request_id = call->request_id});
+    enum audit_class class = audit_is_refusal(status) ? AUDIT_REFUSAL : handler->audit_class;
+    if (class == AUDIT_WRITE && status >= 400) class = AUDIT_FREQUENT_WRITE;
+    audit_log(call->api->loop, &(struct audit_record){.class = class,
+                                                      .action = handler->name,
+                                                      .object = text_builder_cstr(&object),
+                                                      .actor = call->actor,
+                                                      .address = call->address,
+                                                      .result = result,
+                                                      .status = status,
+                                                      .method = http_method_name(call->method),
+                                                      .path = call->path,
+                                                      .request_id = call->request_id});
 }
 void call_count(struct call *call, unsigned status)
 {

@@ -3,6 +3,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/json/alarm_page.h"
+#include "common/net/audit.h"
 #include "coordinator/api/handler.h"
 #include "coordinator/api/routes/alarms.h"
 #include "coordinator/api/worker_calls/inspect.h"
@@ -331,6 +332,20 @@ static const struct instance *owner_of(const struct request *req, const struct j
     return NULL;
 }
 
+static void audit_removal(struct request *req, const struct instance *instance, const struct json *alarm)
+{
+    OWNED(text_builder) json = {0};
+    struct text_builder *fields = &req->audit_fields;
+    struct text key;
+    json_put_value(&(struct json_writer){.out = &json}, json_get(alarm, "key"));
+    if (json_as_text(json_get(alarm, "key"), &key) != 0) key = text_builder_view(&json);
+    text_append_format(fields, " rule=%s/%s alarm=", instance->group->name, instance->name);
+    audit_append_value(fields, text_of(json_text_or(alarm, "alarm", "")));
+    text_append_cstr(fields, " key=");
+    audit_append_value(fields, key);
+    req->may_have_effect = true;
+}
+
 static void remove_alarm(struct request *req, struct text json)
 {
     OWNED(text_builder) body = {0};
@@ -343,6 +358,7 @@ static void remove_alarm(struct request *req, struct text json)
         request_fail(req, 502, "routing_failed", "Pipeline '%s/%s' cannot remove the alarm: %s",
                      json_text_or(alarm, "group", ""), json_text_or(alarm, "pipeline", ""), obstacle);
     } else {
+        audit_removal(req, instance, alarm);
         json_put_value(request_json(req), alarm);
         json_object_add_text(&body, TEXT("id"), text_of(req->args[0]));
         (void)inject_call(req, inject_runner(instance), instance->pipeline_id, "remove-alarm", text_builder_view(&body),
@@ -353,5 +369,5 @@ static void remove_alarm(struct request *req, struct text json)
 
 void api_alarm_delete(struct request *req)
 {
-    find_alarm(req, remove_alarm);
+    if (request_audit_admit(req)) find_alarm(req, remove_alarm);
 }

@@ -513,6 +513,8 @@ static void try_on_worker(struct request *req, const struct connector_spec *spec
                      "Connectors are tried from a worker, but none is ready; start a worker");
         return;
     }
+    struct connector_def connector = connector_spec_def(spec, &req->arena);
+    if (sample == NULL && !request_audit_destinations(req, &connector)) return;
     const struct connector *stored = control_connector(backend_control(req->backend), spec->name);
     struct attempt *attempt = request_state(req, sizeof *attempt);
     attempt->worker_id = request_copy(req, worker->id);

@@ -7,6 +7,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/catalog/shard.h"
+#include "common/vpl/connectors.h"
 #include "coordinator/api/worker_calls/inject.h"
 #include "coordinator/api/worker_calls/inspect.h"
 #include "coordinator/control/state/checkers.h"
@@ -290,6 +291,43 @@ static bool resolve(struct draft *draft, const struct batch *batch)
     return false;
 }
 
+/* ---- The audit log ---- */
+
+/* True if this run of the handler is the first that calls a worker. */
+static bool starts_calls(const struct draft *draft)
+{
+    return draft->batches.count > 0 && draft->req->checks == NULL;
+}
+
+static bool is_same_connector(const struct connector_def *a, const struct connector_def *b)
+{
+    bool is_same = strcmp(a->type, b->type) == 0 && a->params_count == b->params_count;
+    for (uint32_t i = 0; is_same && i < a->params_count; i++)
+        is_same =
+            strcmp(a->params[i].name, b->params[i].name) == 0 && strcmp(a->params[i].value, b->params[i].value) == 0;
+    return is_same;
+}
+
+/* Records the addresses of the connectors that `next` declares, unless its stored version has the same declarations.
+ * Returns false after an error response. */
+static bool audit_declarations(struct request *req, const struct group *group, const struct spec_pipeline *next)
+{
+    OWNED(arena) arena = {0};
+    const struct spec_pipeline *stored = spec_pipeline_find(group->spec, text_of(next->name));
+    if (strstr(next->source, "connector") == NULL || (stored != NULL && strcmp(stored->source, next->source) == 0))
+        return true;
+    uint32_t before_count, after_count;
+    const struct connector_def *before =
+        vpl_declared_connectors(text_of(stored == NULL ? "" : stored->source), &arena, &before_count);
+    const struct connector_def *after = vpl_declared_connectors(text_of(next->source), &arena, &after_count);
+    for (uint32_t i = 0; i < after_count; i++) {
+        bool is_stored = false;
+        for (uint32_t k = 0; k < before_count; k++) is_stored |= is_same_connector(&before[k], &after[i]);
+        if (!is_stored && !request_audit_destinations(req, &after[i])) return false;
+    }
+    return true;
+}
+
 /* ---- The result ---- */
 
 /* Appends each distinct error once, after the names of its pipelines. */
@@ -310,7 +348,6 @@ static void append_failures(struct text_builder *out, const struct map *failures
     }
 }
 
-/* The log line is the only record that a probe may have sent a secret to a new address. */
 static void refuse(const struct draft *draft)
 {
     struct request *req = draft->req;
@@ -365,6 +402,8 @@ bool check_group_edit(struct request *req, const struct group *group, const stru
         add_pipeline(&draft, group, &existing, program_view_in(spec, connectors, i), placements);
         placements += spec_pipeline_instances(&spec->pipelines.items[i]);
     }
+    for (uint32_t i = 0; starts_calls(&draft) && i < spec->pipelines.count; i++)
+        if (!audit_declarations(req, group, &spec->pipelines.items[i])) return false;
     return conclude(&draft, command, &put->checked, &put->checked_hash);
 }
 
@@ -386,5 +425,7 @@ bool check_connector_edit(struct request *req, const struct connector_spec *spec
         add_to_batch(&draft, checkers.primary, &edit);
         add_to_batch(&draft, checkers.target, &edit);
     }
+    struct connector_def connector = connector_spec_def(spec, &draft.arena);
+    if (starts_calls(&draft) && !request_audit_destinations(req, &connector)) return false;
     return conclude(&draft, command, &command->connector_put.checked, &command->connector_put.checked_hash);
 }

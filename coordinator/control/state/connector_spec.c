@@ -321,6 +321,16 @@ bool connector_spec_equal(const struct connector_spec *a, const struct connector
            text_equal(text_of(a->description), text_of(b->description));
 }
 
+struct connector_def connector_spec_def(const struct connector_spec *connector, struct arena *arena)
+{
+    const struct label_list *params = &connector->params;
+    struct named_text *pairs = arena_alloc(arena, (params->count + 1) * sizeof *pairs);
+    for (uint32_t i = 0; i < params->count; i++)
+        pairs[i] = (struct named_text){.name = params->items[i].key, .value = params->items[i].value};
+    return (struct connector_def){
+        .name = connector->name, .type = connector->type, .params = pairs, .params_count = params->count};
+}
+
 void connector_spec_free(struct connector_spec *spec)
 {
     fields_free(connector_spec_fields(), spec);

@@ -1,7 +1,9 @@
 /* Parses, validates and writes connector definitions for the API, and masks their secrets. */
 #pragma once
 
+#include "common/base/arena.h"
 #include "common/json/value.h"
+#include "common/model/connector_def.h"
 #include "coordinator/control/state/spec.h"
 
 struct connector_spec { /* The user-supplied part of a connector. Free it with connector_spec_free. */
@@ -21,7 +23,7 @@ MUST_CHECK int connector_spec_parse(struct connector_spec *out, const struct jso
                                     const struct connector_spec *stored, struct text_builder *why);
 /* Like connector_spec_parse, without a cluster. A secret given as "***" is accepted, because it may be stored. */
 MUST_CHECK int connector_spec_check(const struct json *body, struct text_builder *why);
-/* Checks a definition that is used without being saved, and that therefore leaves no audit record. Returns ERR_INVALID
+/* Checks a definition that is used without being saved, and that is therefore not in the history. Returns ERR_INVALID
  * with a message in *why if it has an "env:" or "file:" reference that `stored` does not already send to the same
  * destination. `stored` may be NULL. */
 MUST_CHECK int connector_spec_check_references(const struct connector_spec *spec, const struct connector_spec *stored,
@@ -37,5 +39,7 @@ bool connector_spec_equal(const struct connector_spec *a, const struct connector
 const char *connector_spec_difference(const struct connector_spec *a, const struct connector_spec *b);
 /* True if both lead to the same server, with the same user and protocol version. */
 bool connector_spec_has_same_peer(const struct connector_spec *a, const struct connector_spec *b);
+/* The result borrows from `connector` and points into `arena`. */
+struct connector_def connector_spec_def(const struct connector_spec *connector, struct arena *arena);
 void connector_spec_free(struct connector_spec *spec);
 const struct fields *connector_spec_fields(void);

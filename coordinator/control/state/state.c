@@ -571,16 +571,6 @@ void control_count(const struct control *c, struct control_counts *out)
         out->standbys_wanted += instance_wants_standby(container_of(node, struct instance, standby.wanted));
 }
 
-static struct connector_def connector_of(const struct connector_spec *connector, struct arena *arena)
-{
-    const struct label_list *params = &connector->params;
-    struct named_text *pairs = arena_alloc(arena, (params->count + 1) * sizeof *pairs);
-    for (uint32_t i = 0; i < params->count; i++)
-        pairs[i] = (struct named_text){.name = params->items[i].key, .value = params->items[i].value};
-    return (struct connector_def){
-        .name = connector->name, .type = connector->type, .params = pairs, .params_count = params->count};
-}
-
 const struct connector_def *program_connector_defs(const struct control *control, struct program_view program,
                                                    struct arena *arena, uint32_t *count)
 {
@@ -588,6 +578,6 @@ const struct connector_def *program_connector_defs(const struct control *control
     const struct connector_spec **used = arena_alloc(arena, (*count + 1) * sizeof(struct connector_spec *));
     (void)program_connectors(control, program, used, *count);
     struct connector_def *connectors = arena_alloc(arena, (*count + 1) * sizeof *connectors);
-    for (uint32_t i = 0; i < *count; i++) connectors[i] = connector_of(used[i], arena);
+    for (uint32_t i = 0; i < *count; i++) connectors[i] = connector_spec_def(used[i], arena);
     return connectors;
 }

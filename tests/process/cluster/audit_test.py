@@ -7,12 +7,12 @@ import re
 import socket
 import ssl
 
-from tests.harness.alarms import low_level
+from tests.harness.alarms import low_level, set_levels, wait_total
 from tests.harness.browser import Page
 from tests.harness.certificates import client_context, create_ca
 from tests.harness.cluster import Cluster, Worker
 from tests.harness.e2e import post_once
-from tests.harness.process import ROOT, wait_until
+from tests.harness.process import ROOT, free_port, wait_until
 
 API = "/api/v1/cluster/"
 ROUNDS = 100
@@ -240,3 +240,92 @@ def test_floods_are_counted_exactly_and_leave_a_disconnect_among_the_last_100_li
         lines = node.process.lines
         after = len(lines) - next(i for i, line in enumerate(lines) if "WebSocket disconnected" in line)
         assert after <= 70  # The floods gain 10 more lines in a whole minute, and a failover needs some too.
+
+
+def test_writes_without_an_effect_are_summarized_and_changes_are_not(tmp_path):
+    with keyed_cluster(tmp_path, coordinators=1, workers=1) as cluster:
+        node, worker = cluster.coordinators[0], cluster.workers[0]
+        connector = {"name": "db", "connector_type": "http", "params": {"url": "http://127.0.0.1:1"}}
+        assert send(node, ADMIN, "POST", "connectors", connector) == 201
+        for n in range(ROUNDS):
+            headers = {"x-request-id": f"r{n}", "idempotency-key": f"k{n}"}
+            assert send(node, OPERATOR, "DELETE", f"pipelines/g{n}/p", None, f"127.3.0.{n + 1}", headers) == 404
+            assert send(node, OPERATOR, "POST", "connectors", {"name": f"c{n}"}, headers=headers) == 400
+            assert send(node, OPERATOR, "PUT", "connectors/db", connector) == 200
+            assert send(worker, WORKER, "POST", f"/api/v1/pipelines/p{n}/restore", {}) >= 400
+        for n in range(20):
+            assert send(node, OPERATOR, "PUT", "connectors/db", {**connector, "description": str(n)}) == 200
+        stop(worker, node)
+        for status, count, lines in ("404", ROUNDS, 9), ("400", ROUNDS, 9), ("200", ROUNDS + 20, 22):
+            wanted = {"actor": "olga", "status": status, "category": "write"}
+            assert total(node, **wanted) == count
+            assert lines <= len(records(node, **wanted)) <= lines + 9  # A period may end during the test.
+        assert total(worker, action="pipeline_restore") == ROUNDS > 2 * len(records(worker, action="pipeline_restore"))
+
+
+def test_the_addresses_of_tests_and_refused_edits_are_logged_without_secrets(tmp_path):
+    with keyed_cluster(tmp_path, "--log-format", "json", coordinators=1, workers=1) as cluster:
+        node, port, expected = cluster.coordinators[0], free_port(), []
+        address = f"127.0.0.1:{port}"
+
+        def inline(url):
+            source = f'connector m = mqtt(url: "{url}")\nstream S = E.from(m, topic: "in").to(mq, topic: "out")\n'
+            return {"source": source}
+
+        cluster.add_mqtt_connector()
+        cluster.deploy("g", {"p": inline(f"mqtt://127.0.0.1:{cluster.broker.port}")["source"]})
+        hosts = [f"127.0.{n}.1:{port}" for n in range(100)]
+        for kind, params, destinations in [
+            ("http", {"url": f"http://{address}/s3cret?t=s3cret"}, [f"http://{address}"]),
+            (
+                "http",
+                {"url": f"https://{address}?s3cret", "proxy": "http://[::1]:1"},
+                [f"https://{address}", "http://[::1]:1"],
+            ),
+            ("mqtt", {"url": f"ws://s3cret:s3@cret,@{address}/x?s3cret"}, [f"ws://{address}"]),
+            ("mqtt", {"host": 'a b="\n', "port": "1", "password": "s3cret", "username": "u"}, ["a%20b%3D%22:1"]),
+            ("postgres", {"host": "127.0.0.1, ::1", "port": str(port)}, [address, f"[::1]:{port}"]),
+            ("nats", {"servers": f"nats://{address}", "token": "s3cret"}, [f"nats://{address}"]),
+            ("kafka", {"brokers": ",".join(hosts), "timeout_ms": "1000"}, hosts),
+        ]:
+            body = {"name": "t", "connector_type": kind, "params": params}
+            expected.append(("POST", "connectors/test", body, 200, destinations))
+        params = {"host": "127.0.0.1", "port": str(port), "username": "s3cret", "password": "s3cret"}
+        edit = {"name": "mq", "connector_type": "mqtt", "params": params}
+        expected += [("PUT", "connectors/mq", edit, 422, [address])] * 12
+        expected.append(("PUT", "pipelines/g/p", inline(f"mqtt://u:s3cret@{address}"), 422, [f"mqtt://{address}"]))
+        for n, (method, path, body, status, _) in enumerate(expected):
+            assert send(node, OPERATOR, method, path, body, headers={"x-request-id": f"r{n}"}) == status, body
+        stop(node)
+        for n, (*_, destinations) in enumerate(expected):
+            assert ",".join(r["destination"] for r in records(node, request_id=f"r{n}")) == ",".join(destinations)
+        assert "cret" not in json.dumps(records(node))
+
+
+def test_an_operator_key_has_an_allowance_of_lines(tmp_path):
+    with keyed_cluster(tmp_path, coordinators=1, workers=1) as cluster:
+        node = cluster.coordinators[0]
+        # Each address fills a third of a line. The invalid certificate ends the test before a connection.
+        hosts = ",".join(f"{n}{'%' * 70}" for n in range(50))
+        params = {"host": hosts, "ca_file": "/nonexistent"}
+        body = {"name": "t", "connector_type": "postgres", "params": params}
+        statuses = (send(node, OPERATOR, "POST", "connectors/test", body) for _ in range(2000))
+        assert next(status for status in statuses if status != 200) == 429
+        assert send(node, ADMIN, "POST", "connectors/test", body) == 200
+        stop(node)
+        assert len(records(node, actor="olga", result="ok")) >= 5000
+
+
+def test_the_removal_of_an_alarm_is_logged_with_its_rule_and_key(tmp_path):
+    keys = {"hall/1": "hall/1", 7: "7", 'x result=ok\n"\x1b': "x%20result%3Dok%0A%22%1B"}
+    with keyed_cluster(tmp_path, coordinators=1, workers=1) as cluster:
+        node = cluster.coordinators[0]
+        cluster.add_mqtt_connector()
+        cluster.deploy("water", {"tanks": low_level()})
+        set_levels(cluster, keys, 1)
+        alarms = wait_total(cluster, len(keys))["alarms"]
+        for alarm in alarms:
+            assert send(node, OPERATOR, "DELETE", f"alarms/{alarm['id']}") == 200
+        stop(node)
+        found = [(r["object"], r["rule"], r["alarm"], r["key"]) for r in records(node, action="alarm_delete")]
+        assert found == [(alarm["id"], "water/tanks", "Low", keys[alarm["key"]]) for alarm in alarms]

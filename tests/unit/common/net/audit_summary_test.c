@@ -118,10 +118,13 @@ TEST(an_endless_flood_has_bounded_memory_and_lines_and_exact_counts)
     finish(&summary);
 }
 
-TEST(a_full_summary_still_logs_each_new_read)
+TEST(a_full_summary_counts_new_reads_for_each_client)
 {
     struct audit_summary summary = {0};
-    for (unsigned i = 0; i < 2 * AUDIT_ENTRIES_MAX; i++) CHECK(add(&summary, AUDIT_FREQUENT_READ, "ann", 1, i, 0));
-    CHECK_INT(summary.others.count, AUDIT_ENTRIES_MAX);
+    for (unsigned i = 0; i < AUDIT_SUCCESSES_MAX + AUDIT_CLIENT_LINES + 500; i++)
+        CHECK(add(&summary, AUDIT_FREQUENT_READ, "eve", 1, i, 0) == (i < AUDIT_SUCCESSES_MAX + AUDIT_CLIENT_LINES));
+    CHECK(add(&summary, AUDIT_FREQUENT_READ, "ann", 1, 1, 0));
+    CHECK_INT(summary.others.count, AUDIT_SUCCESSES_MAX + 2);
+    CHECK_STR(flush(&summary), "get * eve h1 500\n");
     finish(&summary);
 }
