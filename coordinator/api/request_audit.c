@@ -112,6 +112,7 @@ bool request_audit_destinations(struct request *req, const struct connector_def 
 /* ---- Logging ---- */
 bool request_audit_admit(struct request *req)
 {
+    if (req->role != API_ROLE_OPERATOR) return true;
     const uint64_t *full_ms = map_get_cstr(&req->api->audit_full_ms, req->actor);
     if (full_ms == NULL || *full_ms < clock_monotonic_ms() + OPERATOR_LINES_BURST * OPERATOR_LINE_MS) return true;
     request_fail_extra(req, 429, "rate_limited", ",\"retry_after_seconds\":1",
