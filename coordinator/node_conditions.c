@@ -7,6 +7,7 @@
 
 #define EXPIRY_NOTICE_MS (30 * CLOCK_DAY_MS)
 #define EXPIRY_WARNING_MS (7 * CLOCK_DAY_MS)
+#define KEYS_DIFFER_MS 30000u /* The time that a change of the key file may take to reach all coordinators. */
 
 /* Adds the condition unless `cause` is empty, and logs it when it appears. `cause` must be NUL-terminated. */
 static void put_condition(struct node *node, struct json_writer *w, enum condition_type type, struct text cause,
@@ -17,6 +18,7 @@ static void put_condition(struct node *node, struct json_writer *w, enum conditi
         *since_ms = 0;
         return;
     }
+    const char *key_file = node->config.options->api_keys;
     bool is_move = type == CONDITION_DIRECTORY_MOVED;
     if (*since_ms == 0 && is_move)
         log_event(EVENT_DIRECTORY_MOVED, "cause=%s", log_quote(cause.data));
@@ -24,11 +26,12 @@ static void put_condition(struct node *node, struct json_writer *w, enum conditi
         log_event_at(condition_def(type).severity == SEVERITY_INFO ? LOG_INFO : LOG_WARN, EVENT_CONFIG_WARNING,
                      "cause=%s", log_quote(cause.data));
     if (*since_ms == 0) *since_ms = clock_wall_ms();
-    if (node_has_other_coordinators(node)) text_append_format(&text, "coordinator %u: ", node->config.id);
+    if (node_has_other_coordinators(node) && type != CONDITION_KEYS_DIFFER)
+        text_append_format(&text, "coordinator %u: ", node->config.id);
     text_append(&text, cause);
     json_begin_object(w);
     json_field_cstr(w, "condition", condition_def(type).key);
-    json_field_cstr(w, "file", is_move ? node->data_dir.path : node->config.options->api_keys);
+    json_field_cstr(w, "file", is_move ? node->data_dir.path : key_file == NULL ? "--api-key" : key_file);
     json_field_text(w, "cause", text_prefix(text_builder_view(&text), CONDITION_TEXT_BYTES_MAX));
     json_field_u64(w, "since_ms", *since_ms);
     json_end_object(w);
@@ -57,6 +60,20 @@ static const char *restart_problem(struct node *node)
     return "the admin keys have changed, so a restart would change the cluster secret. Set --cluster-secret-file";
 }
 
+static void put_key_difference(struct node *node, struct json_writer *w)
+{
+    struct node_conditions *c = &node->conditions;
+    OWNED(text_builder) difference = {0};
+    uint64_t now_ms = clock_monotonic_ms();
+    file_conditions_compare_keys(node->api, &difference);
+    if (difference.length == 0)
+        c->differ_seen_ms = 0;
+    else if (c->differ_seen_ms == 0)
+        c->differ_seen_ms = now_ms;
+    if (now_ms - c->differ_seen_ms < KEYS_DIFFER_MS) text_builder_clear(&difference);
+    put_condition(node, w, CONDITION_KEYS_DIFFER, text_builder_view(&difference), &c->differ_since_ms);
+}
+
 void node_conditions_update(struct node *node)
 {
     struct node_conditions *c = &node->conditions;
@@ -78,6 +95,7 @@ void node_conditions_update(struct node *node)
     put_condition(node, &w, CONDITION_KEYS_EXPIRED, text_builder_view(&expired), &c->expired_since_ms);
     put_condition(node, &w, CONDITION_KEYS_EXPIRING, text_builder_view(&expiring), &c->expiring_since_ms);
     put_condition(node, &w, CONDITION_KEYS_CHANGE_SECRET, text_of(problem), &c->changed_since_ms);
+    put_key_difference(node, &w);
     put_condition(node, &w, CONDITION_DIRECTORY_MOVED, text_builder_view(&move), &c->moved_since_ms);
     json_end_array(&w);
     if (node_has_other_coordinators(node)) file_conditions_share(node->api, &node->backend.shared_conditions);

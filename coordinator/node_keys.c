@@ -95,6 +95,7 @@ static void reload_file(struct node *node, bool is_forced)
     auth_keys_free(&node->backend.keys);
     node->backend.keys = keys;
     cluster_secret_derive(&state->derived, &keys);
+    auth_keys_digest(&keys, node->backend.keys_digest);
     log_unknown_fields(&keys);
     state->expired_count = SIZE_MAX; /* Makes check_keys examine all sessions. */
 }
@@ -131,6 +132,7 @@ static void reload_secret(struct node *node)
 int node_keys_open(struct node *node, struct text_builder *why)
 {
     cluster_secret_derive(&node->keys.derived, &node->backend.keys);
+    auth_keys_digest(&node->backend.keys, node->backend.keys_digest);
     log_unknown_fields(&node->backend.keys);
     /* The options do not show that other coordinators have joined this one. */
     return node_has_other_coordinators(node) ? cluster_secret_check_shared(&node->config.secret, why) : 0;

@@ -87,6 +87,8 @@ function healthSummary(s) {
   const dropping = s.conditions.find(c => c.connector && c.severity !== 'info');
   if (dropping) return ['warn', `The broker of ${dropping.connector} dropped messages`, explanation || `${headline}.`];
   const unapplied = s.conditions.find(c => c.file && c.severity !== 'info');
+  if (unapplied?.type === 'keys_need_attention')
+    return ['warn', 'The API keys need attention', explanation || `${headline}.`];
   if (unapplied) return ['warn', `${unapplied.file} is not in effect`, explanation || `${headline}.`];
   return [has('run') && !['wait', 'move', 'no'].some(has) ? 'ok' : 'plain', headline, explanation];
 }

@@ -43,12 +43,16 @@ static struct file_conditions read_own(const struct api *api)
     return out;
 }
 
+static bool is_heard(const struct api *api, size_t node_id)
+{
+    return clock_monotonic_ms() - api->peers[node_id].received_ms < PEER_SILENCE_MS;
+}
+
 struct file_conditions file_conditions_read(const struct api *api)
 {
     struct file_conditions out = read_own(api);
     for (size_t i = 0; i < ARRAY_COUNT(api->peers); i++)
-        if (clock_monotonic_ms() - api->peers[i].received_ms < PEER_SILENCE_MS)
-            add_conditions(&out, &api->peers[i].own_conditions, NULL);
+        if (is_heard(api, i)) add_conditions(&out, &api->peers[i].own_conditions, NULL);
     return out;
 }
 
@@ -61,7 +65,7 @@ void file_conditions_share(const struct api *api, struct text_builder *out)
     json_begin_array(&w);
     for (uint32_t i = 0; i < own.count; i++) {
         const struct file_condition *c = &own.items[i];
-        if (++counts[c->type] > SHARED_PER_TYPE_MAX) continue;
+        if (c->type == CONDITION_KEYS_DIFFER || ++counts[c->type] > SHARED_PER_TYPE_MAX) continue;
         json_begin_object(&w);
         json_field_cstr(&w, "condition", condition_def(c->type).key);
         json_field_cstr(&w, "file", c->file);
@@ -71,6 +75,47 @@ void file_conditions_share(const struct api *api, struct text_builder *out)
         json_end_object(&w);
     }
     json_end_array(&w);
+}
+
+/* Returns NULL unless the node is a running member that reports its keys. */
+static const char *keys_digest_of(const struct api *api, uint32_t node_id)
+{
+    const struct backend *backend = api->backend;
+    if (node_id == backend->node_id) return backend->keys_digest;
+    const char *digest = api->peers[node_id].keys_digest;
+    return digest[0] != '\0' && is_heard(api, node_id) && backend->address(backend->self, node_id) != NULL ? digest
+                                                                                                           : NULL;
+}
+
+static const char *most_common_digest(const struct api *api)
+{
+    const char *best = api->backend->keys_digest;
+    unsigned best_count = 0;
+    for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++) {
+        const char *digest = keys_digest_of(api, id);
+        unsigned count = 0;
+        for (uint32_t other = id; digest != NULL && other <= LIMIT_RAFT_NODES_MAX; other++)
+            count += text_is(text_of(keys_digest_of(api, other)), digest);
+        if (count <= best_count) continue;
+        best = digest;
+        best_count = count;
+    }
+    return best;
+}
+
+void file_conditions_compare_keys(const struct api *api, struct text_builder *out)
+{
+    OWNED(text_builder) most = {0}, others = {0};
+    const struct backend *backend = api->backend;
+    const char *common = most_common_digest(api);
+    for (uint32_t id = 1; id <= LIMIT_RAFT_NODES_MAX; id++) {
+        const char *digest = keys_digest_of(api, id);
+        if (digest == NULL) continue;
+        struct text_builder *list = strcmp(digest, common) == 0 ? &most : &others;
+        text_append_format(list, "%scoordinator %u (%s)", list->length == 0 ? "" : " and ", id,
+                           id == backend->node_id ? backend->own_url : backend->address(backend->self, id));
+    }
+    if (others.length > 0) text_append_format(out, "the keys of %s differ from those of %s", others.data, most.data);
 }
 
 void file_conditions_free(struct file_conditions *conditions)

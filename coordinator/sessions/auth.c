@@ -206,6 +206,26 @@ void auth_keys_single(struct auth_keys *out, struct text key)
     if (key.length > 0) auth_keys_add(out, &(struct api_key){.key = key.data, .role = API_ROLE_ADMIN, .name = "admin"});
 }
 
+static int compare_hashes(const void *a, const void *b)
+{
+    return strcmp(((const struct api_key *)a)->hash, ((const struct api_key *)b)->hash);
+}
+
+/* Coordinators of different versions compare this digest, so its input must not change. */
+void auth_keys_digest(const struct auth_keys *keys, char out[API_KEY_HASH_BYTES])
+{
+    OWNED(text_builder) lines = {0};
+    size_t count = keys->count - keys->internal_count;
+    struct api_key *sorted = mem_zalloc_array(count + 1, sizeof *sorted);
+    for (size_t i = 0; i < count; i++) sorted[i] = keys->items[i];
+    qsort(sorted, count, sizeof *sorted, compare_hashes);
+    for (const struct api_key *key = sorted; key < sorted + count; key++)
+        text_append_format(&lines, "%s %s %llu %s\n", key->hash, api_role_name(key->role),
+                           (unsigned long long)key->expires_ms, key->workers == NULL ? "" : key->workers);
+    api_key_hash(text_builder_view(&lines), out);
+    free(sorted);
+}
+
 /* ---- Authorization ---- */
 bool auth_has_role(const struct auth_keys *keys, enum api_role role)
 {

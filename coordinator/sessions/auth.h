@@ -19,6 +19,10 @@ MUST_CHECK int auth_keys_parse(struct auth_keys *out, struct text file, struct t
 /* Creates a set with one admin key named "admin", or an empty set if `key` is empty. */
 void auth_keys_single(struct auth_keys *out, struct text key);
 void auth_keys_add(struct auth_keys *keys, const struct api_key *key); /* Copies `key` and sets its hash. */
+/* Writes a SHA-256 digest of the keys with their roles, expiries and worker patterns. It ignores their order, their
+ * names, the internal keys and whether a key is stored as a hash. Never show it to a client, which could test guesses
+ * of a key against it. */
+void auth_keys_digest(const struct auth_keys *keys, char out[API_KEY_HASH_BYTES]);
 enum api_role auth_strongest_role(const struct auth_keys *keys); /* Returns API_ROLE_NONE if there are no keys. */
 bool auth_has_role(const struct auth_keys *keys, enum api_role role);
 /* Checks whether the key `presented` may act as worker `id`. Returns NULL if so. Otherwise returns a code from

@@ -65,6 +65,7 @@ struct backend {
     char *own_url; /* The URL advertised to workers and other coordinators. */
     const char *data_dir; /* NULL for an ephemeral coordinator. */
     struct auth_keys keys; /* API keys of clients and workers. */
+    char keys_digest[API_KEY_HASH_BYTES]; /* For gossip only. See auth_keys_digest. */
     struct text_builder own_conditions; /* A JSON array for api/file_conditions.h. */
     struct text_builder shared_conditions; /* For gossip. See file_conditions_share. */
     struct tls_keys peer_keys; /* Pre-shared keys for calls between coordinators. */

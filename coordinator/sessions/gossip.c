@@ -77,6 +77,7 @@ static void write_message(const struct backend *backend, struct text_builder *ou
     json_field_cstr(&w, "url", backend->own_url);
     json_field_cstr(&w, "version", version_text());
     json_field_u64(&w, "uptime_ms", now - backend->started_ms);
+    json_field_cstr(&w, "keys_digest", backend->keys_digest);
     if (backend->shared_conditions.length > strlen("[]"))
         json_field_raw(&w, "own_conditions", text_builder_view(&backend->shared_conditions));
     put_sessions(&w, backend, now);

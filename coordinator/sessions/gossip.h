@@ -3,7 +3,8 @@
  * coordinator's heartbeat, so the much larger per-pipeline data is sent separately (telemetry_share.h). All functions
  * run on the event loop.
  *
- * Gossip also lists the workers that failed a probe (see coordinator/control/plan/liveness.h). */
+ * Gossip also lists the workers that failed a probe (see coordinator/control/plan/liveness.h), and carries
+ * the conditions and the digest of the keys for coordinator/api/file_conditions.h. */
 #pragma once
 
 #include "coordinator/sessions/backend.h"

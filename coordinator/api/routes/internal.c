@@ -180,6 +180,7 @@ void api_internal_gossip(struct request *req)
     struct json_writer conditions = json_writer_of(&req->api->peers[node].own_conditions);
     text_builder_clear(conditions.out);
     json_put_value(&conditions, json_get(req->body, "own_conditions"));
+    snprintf(req->api->peers[node].keys_digest, API_KEY_HASH_BYTES, "%s", json_text_or(req->body, "keys_digest", ""));
     req->api->peers[node].received_ms = now;
     req->backend->wake(req->backend->self);
     request_respond(req, 200, TEXT("{}"));

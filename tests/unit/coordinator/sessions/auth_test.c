@@ -32,6 +32,49 @@ TEST(key_file_defines_keys_roles_and_names)
 #define ABC_HASH "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"
 #define EMPTY_HASH "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 
+#define ADMIN_ENTRY "{\"key\":\"abc\",\"role\":\"admin\"}"
+#define WORKER_ENTRY(fields) "{\"key\":\"w\",\"role\":\"worker\"," fields "}"
+#define PRESS_ENTRY WORKER_ENTRY("\"workers\":\"press-*\",\"expires\":\"2030-01-01\"")
+
+static void digest_of(const char *entries, const char *internal_key, char out[API_KEY_HASH_BYTES])
+{
+    struct auth_keys keys = {0};
+    char file[512], why[160];
+    (void)snprintf(file, sizeof file, "{\"keys\":[%s]}", entries);
+    CHECK_INT(parse(file, &keys, why), 0);
+    auth_keys_add(&keys, &(struct api_key){.key = internal_key, .role = API_ROLE_ADMIN, .name = "perun-run"});
+    keys.internal_count = 1;
+    auth_keys_digest(&keys, out);
+    auth_keys_free(&keys);
+}
+
+TEST(digest_depends_only_on_the_configured_keys_and_their_rights)
+{
+    static const char *const same[] = {
+        PRESS_ENTRY " ,\n" ADMIN_ENTRY,
+        "{\"role\":\"superadmin\",\"name\":\"ann\",\"sha256\":\"" ABC_HASH "\",\"comment\":1}," PRESS_ENTRY,
+        ADMIN_ENTRY "," WORKER_ENTRY("\"expires\":\"2030-01-01T01:00:00+01:00\",\"workers\":\"press-*\"")};
+    static const char *const different[] = {
+        ADMIN_ENTRY,
+        "{\"key\":\"abd\",\"role\":\"admin\"}," PRESS_ENTRY,
+        "{\"key\":\"abc\",\"role\":\"operator\"}," PRESS_ENTRY,
+        ADMIN_ENTRY "," WORKER_ENTRY("\"workers\":\"press-*\""),
+        ADMIN_ENTRY "," WORKER_ENTRY("\"workers\":\"press-*\",\"expires\":\"2030-01-02\""),
+        ADMIN_ENTRY "," WORKER_ENTRY("\"workers\":\"*\",\"expires\":\"2030-01-01\"")};
+    char first[API_KEY_HASH_BYTES], other[API_KEY_HASH_BYTES];
+    digest_of(ADMIN_ENTRY "," PRESS_ENTRY, "one", first);
+    CHECK_STR(first,
+              "4514d32b15987ef368d6a4e69bad497e37d29c2aea697f7e38fc6a5e843f4a4f"); /* Other versions compare it. */
+    for (size_t i = 0; i < ARRAY_COUNT(same); i++) {
+        digest_of(same[i], "two", other);
+        CHECK_STR(other, first);
+    }
+    for (size_t i = 0; i < ARRAY_COUNT(different); i++) {
+        digest_of(different[i], "one", other);
+        CHECK(strcmp(other, first) != 0);
+    }
+}
+
 static enum api_role role_of(const struct auth_keys *keys, const char *key)
 {
     const char *actor;
