@@ -20,9 +20,10 @@ static void put_condition(struct node *node, struct json_writer *w, enum conditi
     }
     const char *key_file = node->config.options->api_keys;
     bool is_move = type == CONDITION_DIRECTORY_MOVED;
+    bool is_logged_on_reload = type == CONDITION_KEYS_NEED_ATTENTION || type == CONDITION_KEYS_FIELD_UNKNOWN;
     if (*since_ms == 0 && is_move)
         log_event(EVENT_DIRECTORY_MOVED, "cause=%s", log_quote(cause.data));
-    else if (*since_ms == 0 && type != CONDITION_KEYS_NEED_ATTENTION)
+    else if (*since_ms == 0 && !is_logged_on_reload)
         log_event_at(condition_def(type).severity == SEVERITY_INFO ? LOG_INFO : LOG_WARN, EVENT_CONFIG_WARNING,
                      "cause=%s", log_quote(cause.data));
     if (*since_ms == 0) *since_ms = clock_wall_ms();
@@ -47,6 +48,15 @@ static void append_expiring(const struct auth_keys *keys, uint64_t from_ms, uint
         text_append_format(out, "%skey '%s' %s at %s", out->length == 0 ? "" : ", ", key->name,
                            api_key_is_expired(key) ? "expired" : "expires", at);
     }
+}
+
+/* Appends the warnings about unknown fields that do, or do not, resemble a known field. */
+static void append_unknown(const struct auth_keys *keys, bool is_misspelled, struct text_builder *out)
+{
+    struct text rest = text_of(keys->warnings), line;
+    while (text_cut(rest, '\n', &line, &rest))
+        if (text_ends_with(line, "?)") == is_misspelled) /* The end of nearest_append's suggestion. */
+            text_append_format(out, "%s%.*s", out->length == 0 ? "" : "; ", TEXT_ARGS(line));
 }
 
 static const char *restart_problem(struct node *node)
@@ -77,7 +87,7 @@ static void put_key_difference(struct node *node, struct json_writer *w)
 void node_conditions_update(struct node *node)
 {
     struct node_conditions *c = &node->conditions;
-    OWNED(text_builder) expiring = {0}, expired = {0}, move = {0};
+    OWNED(text_builder) expiring = {0}, expired = {0}, unknown = {0}, move = {0};
     uint64_t now_ms = clock_wall_ms();
     const char *problem = node->config.options->api_keys == NULL ? NULL : restart_problem(node);
     if (directory_watch_is_moved(&node->data_dir))
@@ -89,12 +99,16 @@ void node_conditions_update(struct node *node)
     /* The keys that have expired come last, because the text may be truncated. */
     append_expiring(&node->backend.keys, now_ms, now_ms + EXPIRY_WARNING_MS, &expired);
     append_expiring(&node->backend.keys, 0, now_ms, &expired);
+    /* For the same reason, a misspelled field precedes others, such as a comment on each key. */
+    append_unknown(&node->backend.keys, true, &unknown);
+    append_unknown(&node->backend.keys, false, &unknown);
     text_builder_clear(w.out);
     json_begin_array(&w);
     put_condition(node, &w, CONDITION_KEYS_NEED_ATTENTION, text_builder_view(&node->keys.error), &c->error_since_ms);
     put_condition(node, &w, CONDITION_KEYS_EXPIRED, text_builder_view(&expired), &c->expired_since_ms);
     put_condition(node, &w, CONDITION_KEYS_EXPIRING, text_builder_view(&expiring), &c->expiring_since_ms);
     put_condition(node, &w, CONDITION_KEYS_CHANGE_SECRET, text_of(problem), &c->changed_since_ms);
+    put_condition(node, &w, CONDITION_KEYS_FIELD_UNKNOWN, text_builder_view(&unknown), &c->unknown_since_ms);
     put_key_difference(node, &w);
     put_condition(node, &w, CONDITION_DIRECTORY_MOVED, text_builder_view(&move), &c->moved_since_ms);
     json_end_array(&w);

@@ -33,6 +33,7 @@ struct node_keys { /* The state of node_keys.c. The keys themselves are in the b
 
 struct node_conditions { /* The start of each condition, or 0. */
     uint64_t error_since_ms, expiring_since_ms, expired_since_ms, changed_since_ms, moved_since_ms, differ_since_ms;
+    uint64_t unknown_since_ms;
     uint64_t differ_seen_ms; /* Monotonic time since which the keys of the coordinators have differed, or 0. */
 };
 

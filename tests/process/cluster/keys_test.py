@@ -10,6 +10,7 @@ import subprocess
 from tests.drills.proxy import behind_proxies
 from tests.harness import stateful
 from tests.harness.cluster import Cluster, binary
+from tests.harness.grown_site import GrownSite
 from tests.harness.http import Api
 from tests.harness.load import Source
 from tests.harness.preload import rewindable_clock
@@ -110,6 +111,39 @@ def test_expired_keys_close_the_api_until_the_clock_is_corrected(tmp_path):
         write(tmp_path / "keys", {**ADMIN, "name": "ann", "expires": in_seconds(20 * 86400)})
         wait_until(lambda: node.api.get("conditions").json["health"] == "healthy", what="the warning to end")
         assert [c["type"] for c in node.api.get("conditions").json["conditions"]] == ["keys_expiring"]
+
+
+def test_a_key_that_is_removed_from_one_machine_is_reported(tmp_path):
+    """Machines 1 and 2 have the same keys in different forms."""
+    ci = {"key": "c" * 32, "role": "operator"}
+    with GrownSite(tmp_path) as grown:
+        (tmp_path / "site").mkdir()
+        files = [grown.home(number) / "keys" for number in (1, 2, 3)]
+        write(files[0], ADMIN, ci)
+        write(files[1], hashed(ci["key"], "operator", name="ci"), ADMIN)
+        write(files[2], ADMIN, ci)
+        grown.advertise += " --api-keys keys"
+        grown.start_first()
+        grown.shell(grown.invite)
+        for number in 2, 3:
+            grown.start_joined(number, " --api-keys keys")
+        urls = [f"https://127.0.0.{number}:{grown.port}" for number in (1, 2, 3)]
+
+        def reports():
+            responses = [Api(url, "boss", tls=grown.api.tls).get("conditions").json for url in urls]
+            return [[(c["type"], c["cause"]) for c in r["conditions"] if "keys" in c["type"]] for r in responses]
+
+        write(files[2], ADMIN)
+        cause = "the keys of coordinator 3 ({2}) differ from those of coordinator 1 ({0}) and coordinator 2 ({1})"
+        wait_until(lambda: reports() == [[("keys_need_attention", cause.format(*urls))]] * 3, 120, "the difference")
+        assert "the coordinators have different API keys" in grown.shell("perun doctor", status=1)
+
+        write(files[0], ADMIN)
+        write(files[1], {**ADMIN, "comment": "", "expirs": "2001-01-01"})
+        owner = "entry 1 of the key file has an unknown field"
+        cause = f'coordinator 2: {owner} "expirs" (did you mean `expires`?); {owner} "comment"'
+        wait_until(lambda: reports() == [[("keys_field_unknown", cause)]] * 3, what="only the unknown fields")
+        assert "did you mean `expires`" in grown.shell("perun doctor || true")
 
 
 def test_revoked_workers_lose_their_pipelines_and_return_without_loss(tmp_path):
