@@ -114,8 +114,12 @@ static int remove_machine(struct invitation *invitation)
     if (member != NULL) exit_code = delete_object(client, "/members/", id, "");
     for (size_t i = 0; exit_code == EXIT_OK && i < invitation->replaced_workers.count; i++)
         exit_code = delete_object(client, "/workers/", invitation->replaced_workers.items[i], "?force=true");
-    if (exit_code == EXIT_OK) fprintf(stderr, "Removed the coordinator and the worker of %s.\n", address);
-    return exit_code;
+    if (exit_code != EXIT_OK) return exit_code;
+    fprintf(stderr, "Removed the coordinator and the worker of %s.\n", address);
+    fputs("warning: the removed machine and its join file still have admin rights; erase both, or change the site's "
+          "keys: docs/operations/grow.md#change-the-keys\n",
+          stderr);
+    return EXIT_OK;
 }
 
 /* ---- The join file ---- */

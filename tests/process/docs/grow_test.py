@@ -94,7 +94,8 @@ def test_a_site_grows_to_three_machines_and_replaces_the_first(grown, tmp_path):
     (tmp_path / "disk").rename(tmp_path / "site/.perun")
 
     wait_until(lambda: grown.api.get("workers/w1").json["status"] == "unhealthy", what="the loss of w1")
-    grown.shell(grown.replace, on=2)
+    warning = grown.shell(grown.replace, on=2)
+    assert "join file still have admin rights" in warning and "grow.md#change-the-keys" in warning
     assert "was replaced or removed" in grown.shell("perun run site", status=1)
     shutil.copy(grown.home(2) / "m1.join", grown.home(4))
     grown.run(4, grown.rejoin)
