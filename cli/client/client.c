@@ -3,6 +3,7 @@
 
 #include <unistd.h>
 
+#include "cli/client/discovery.h"
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
@@ -107,7 +108,8 @@ struct http_client_request *client_start(struct client *client, size_t server, c
         text_append_format(&url, "%cconsistency=strong", strchr(path, '?') == NULL ? '?' : '&');
     call.url = text_builder_cstr(&url);
     call.headers = headers;
-    if (client->options->api_key != NULL)
+    if (client->options->api_key != NULL &&
+        discovery_may_send(client->options->api_key, client->options->servers.items[server]))
         headers[call.headers_count++] = (struct http_header){"x-api-key", client->options->api_key};
     if (idempotency_key[0] != '\0')
         headers[call.headers_count++] = (struct http_header){"idempotency-key", idempotency_key};
@@ -243,7 +245,7 @@ int client_call(struct client *client, enum http_method method, const char *path
 static const char *hint_for_error(const char *code)
 {
     static const char *const hints[][2] = {
-        {"invalid_api_key", "set the key with --api-key or PERUN_API_KEY"},
+        {"invalid_api_key", "set the key with --api-key or PERUN_API_KEY, or use sudo for the service perun-site"},
         {"forbidden", "use a key with a higher role"},
         {"not_leader",
          "nothing was changed; run 'perun get members' to check that a majority of the coordinators is up"},

@@ -2,6 +2,7 @@
 #include "cli/client/discovery.h"
 
 #include <arpa/inet.h>
+#include <errno.h>
 #include <fcntl.h>
 #include <netinet/tcp.h>
 #include <pwd.h>
@@ -11,9 +12,13 @@
 
 #include "cli/client/machine.h"
 #include "cli/core/input.h"
+#include "common/base/file.h"
+#include "common/base/limits.h"
 #include "common/base/mem.h"
 
 #define SERVICE_STATE_DIR "/var/lib/perun/site"
+#define SERVICE_KEY_FILE "/etc/perun/site.key"
+#define SERVICE_USER "perun"
 #define DEFAULT_PORT 9100u
 
 /* ---- The state directory ---- */
@@ -97,6 +102,57 @@ char *discovery_link_to(const char *state_dir)
     return link;
 }
 
+/* ---- The server at the default address ---- */
+
+/* True if a socket with this address receives connections to 127.0.0.1. /proc prints an address as 32-bit words. */
+static bool covers_default_host(const char *address)
+{
+    struct in6_addr v6;
+    uint32_t *words = v6.s6_addr32;
+    int count = sscanf(address, "%8x%8x%8x%8x", &words[0], &words[1], &words[2], &words[3]);
+    if (count == 4 && !IN6_IS_ADDR_V4MAPPED(&v6)) return IN6_IS_ADDR_UNSPECIFIED(&v6);
+    return count > 0 && (words[count - 1] == htonl(INADDR_LOOPBACK) || words[count - 1] == INADDR_ANY);
+}
+
+/* True if only `user` or root listens at the default address. Any other user could do so to capture the requests. */
+static bool is_default_server_of(uid_t user)
+{
+    /* An IPv6 socket receives the connection only if there is no IPv4 socket. */
+    static const char *const tables[] = {"/proc/net/tcp", "/proc/net/tcp6"};
+    char line[256], address[33];
+    unsigned port, state, owner;
+    bool is_found = false, is_foreign = false;
+    for (size_t i = 0; !is_found && i < ARRAY_COUNT(tables); i++) {
+        FILE *sockets = fopen(tables[i], "re");
+        if (sockets == NULL) return false;
+        while (fgets(line, sizeof line, sockets) != NULL) {
+            if (sscanf(line, "%*s %32[0-9A-F]:%x %*s %x %*s %*s %*s %u", address, &port, &state, &owner) != 4 ||
+                state != TCP_LISTEN || port != DEFAULT_PORT || !covers_default_host(address))
+                continue;
+            is_found = true;
+            is_foreign |= owner != user && owner != 0;
+        }
+        (void)fclose(sockets);
+    }
+    return is_found && !is_foreign;
+}
+
+int discovery_read_key(const char *path, char **out, struct text_builder *why)
+{
+    OWNED(text_builder) content = {0};
+    if (lstat(path, &(struct stat){0}) != 0 && errno == ENOENT) return ERR_NOT_FOUND;
+    if (file_load(path, LIMIT_CREDENTIAL_FILE_BYTES_MAX, &content, why) != 0) return ERR_IO;
+    struct text key = text_trim(text_builder_view(&content));
+    bool is_valid = key.length > 0;
+    for (size_t i = 0; i < key.length; i++) is_valid &= key.data[i] >= ' ' && key.data[i] <= '~';
+    if (!is_valid) {
+        text_append_cstr(why, "the file must contain one line with a key");
+        return ERR_INVALID;
+    }
+    *out = mem_strndup(key.data, key.length);
+    return 0;
+}
+
 /* ---- The client's options ---- */
 
 static struct {
@@ -105,6 +161,7 @@ static struct {
     struct machine machine;
     struct option_list servers; /* Empty if this machine has no usable identity. */
     char *ca_file;
+    char *service_key; /* NULL unless discovery_fill has used it. */
     struct text_builder error;
 } local;
 
@@ -127,29 +184,36 @@ static void load(void)
     free(state_dir);
 }
 
-/* True if this user or root listens at the default address. Any other user could do so to capture the requests. */
-static bool has_own_default_server(void)
+/* Returns a URL without its trailing slashes. */
+static struct text base_of(const char *server)
 {
-    char line[256];
-    unsigned address, port, state, owner;
-    bool is_found = false;
-    FILE *sockets = fopen("/proc/net/tcp", "re");
-    if (sockets == NULL) return false;
-    while (!is_found && fgets(line, sizeof line, sockets) != NULL)
-        is_found = sscanf(line, "%*s %x:%x %*s %x %*s %*s %*s %u", &address, &port, &state, &owner) == 4 &&
-                   state == TCP_LISTEN && port == DEFAULT_PORT &&
-                   (address == htonl(INADDR_LOOPBACK) || address == INADDR_ANY) && (owner == geteuid() || owner == 0);
-    (void)fclose(sockets);
-    return is_found;
+    struct text url = text_of(server);
+    while (text_ends_with(url, "/")) url.length--;
+    return url;
 }
 
 static bool is_machine(const char *server)
 {
-    struct text url = text_of(server);
-    while (text_ends_with(url, "/")) url.length--;
     for (size_t i = 0; i < local.servers.count; i++)
-        if (text_is(url, local.servers.items[i])) return true;
+        if (text_is(base_of(server), local.servers.items[i])) return true;
     return false;
+}
+
+static void fill_service_key(struct client_options *options)
+{
+    OWNED(text_builder) ignored = {0}; /* Most users may not read the key. */
+    if (options->api_key != NULL || options->servers.count != 1 ||
+        !text_is(base_of(options->servers.items[0]), DISCOVERY_DEFAULT_URL))
+        return;
+    if (local.service_key != NULL || discovery_read_key(SERVICE_KEY_FILE, &local.service_key, &ignored) == 0)
+        options->api_key = local.service_key;
+}
+
+bool discovery_may_send(const char *key, const char *server)
+{
+    if (local.service_key == NULL || strcmp(key, local.service_key) != 0) return true;
+    const struct passwd *user = getpwnam(SERVICE_USER);
+    return text_is(base_of(server), DISCOVERY_DEFAULT_URL) && is_default_server_of(user == NULL ? 0 : user->pw_uid);
 }
 
 void discovery_fill(struct client_options *options)
@@ -159,9 +223,10 @@ void discovery_fill(struct client_options *options)
     if (options->servers.count == 1 && strcmp(options->servers.items[0], "auto") == 0) {
         if (local.error.length > 0) fprintf(stderr, "perun: warning: %s\n", local.error.data);
         /* Commands that are meant for a trial site at the default address must not reach the cluster. */
-        bool uses_site = local.servers.count > 0 && (local.precedes_default || !has_own_default_server());
+        bool uses_site = local.servers.count > 0 && (local.precedes_default || !is_default_server_of(geteuid()));
         options->servers = uses_site ? local.servers : (struct option_list){default_urls, 1};
     }
+    fill_service_key(options);
     if (local.servers.count == 0) return;
     for (size_t i = 0; i < options->servers.count; i++)
         if (!is_machine(options->servers.items[i])) return;

@@ -16,5 +16,12 @@ bool discovery_register(const char *state_dir);
 /* Returns the path of the user's link if it points to `state_dir`, and otherwise NULL. The caller frees it. */
 char *discovery_link_to(const char *state_dir);
 /* Resolves the server "auto". Sets a missing key and CA only if all servers are machines of the site, and the key only
- * with the site's CA. The values that it sets last until the process exits, and must not be freed. */
+ * with the site's CA. For the default address, a missing key is that of the service, if the user can read it. The
+ * values that it sets last until the process exits, and must not be freed. */
 void discovery_fill(struct client_options *options);
+/* Returns false if discovery_fill took `key` from the service, unless `server` is the default address and root or the
+ * service's user listens there. Call it for each request, because any user can take the port during a restart. */
+bool discovery_may_send(const char *key, const char *server);
+/* Reads a file that contains one API key. The caller frees *out. Returns ERR_NOT_FOUND only if nothing exists at
+ * `path`. Otherwise appends the reason for an error to `why`. */
+MUST_CHECK int discovery_read_key(const char *path, char **out, struct text_builder *why);

@@ -26,7 +26,7 @@ from tests.harness.load import new_client
 from tests.harness.postgres import Postgres
 from tests.harness.process import ROOT, Process, free_port, wait_until
 from tests.harness.webhook import Webhook
-from tests.package.package_test import Machine, run
+from tests.package.package_test import Machine, check_key_is_private, run
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="chroot requires root")
 
@@ -266,6 +266,7 @@ def test_the_installation_note_starts_the_services(unpacked, tmp_path):
     with Machine("ca-certificates, tzdata") as machine:
         run("docker", "cp", archive, f"{machine.name}:/{archive.name}.gz")
         machine("sh", "-ec", "\n".join(commands))
+        check_key_is_private(machine)
         for units in ["perun-site"], ["perun-coordinator", "perun-worker"]:
             machine("systemctl", "start", *units)
             wait_until(lambda: "ready" in machine.output_of("perun", "get", "workers"), 30, "the worker to be ready")

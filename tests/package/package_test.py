@@ -18,6 +18,7 @@ RUN apt-get update && apt-get satisfy -y --no-install-recommends "{depends}" \
     systemd systemd-sysv man-db procps bash-completion mosquitto mosquitto-clients && rm -rf /var/lib/apt/lists/* /etc/dpkg/dpkg.cfg.d/*
 CMD ["/lib/systemd/systemd"]
 """
+KEY_FILE = "/etc/perun/site.key"
 WORLD_READABLE = "find /etc/perun /var/lib/perun/coordinator /var/lib/perun/worker -perm /o=rwx".split()
 
 
@@ -123,6 +124,31 @@ def test_only_the_tag_of_this_version_has_release_notes():
     assert wrong.returncode == 1 and "does not match" in wrong.stderr
 
 
+def check_key_is_private(machine):
+    """Requires a site that runs with the key of the installation."""
+    assert machine("stat", "-c", "%U:%G %a", KEY_FILE) == "root:perun 640\n"
+    assert re.fullmatch(r"[0-9a-f]{64}\n", machine("cat", KEY_FILE))
+    assert "use sudo" in machine("sh", "-c", "! runuser -u nobody perun get workers 2>&1")
+    assert "ready" in machine("runuser", "-u", "perun", "perun", "get", "workers")
+
+
+def check_key_stays_with_the_service(machine):
+    """Starts servers that accept the key, so that a command succeeds exactly if it sends the key."""
+    key = machine("cat", KEY_FILE).strip()
+    for user, bind, port, is_sent in [
+        ("root", "127.0.0.1", "9100", True),
+        ("perun", "0.0.0.0", "9100", True),
+        ("nobody", "127.0.0.1", "9100", False),
+        ("perun", "127.0.0.1", "9200", False),
+    ]:
+        unit, server = f"{user}-{port}", f"http://127.0.0.1:{port}"
+        command = ["perun", "coordinator", "--ephemeral", "--bind", bind, "--port", port, "--api-key", key]
+        machine("systemd-run", "-u", unit, "--service-type=notify", "--uid", user, *command)
+        output = machine.output_of("sh", "-c", f"perun get members --server {server} 2>&1")
+        assert ("voter" if is_sent else "invalid_api_key") in output, (user, port, output)
+        machine("systemctl", "stop", unit)
+
+
 def check_site(machine, package):
     """Runs the commands of the manual, and counts events across a stop, a crash and a reinstallation."""
 
@@ -137,10 +163,15 @@ def check_site(machine, package):
     commands = (ROOT / "deploy/README.md").read_text().split("## Run a site")[1].split("```")[1]
     machine("sh", "-ec", f"echo '{rule}' >/etc/perun/site/count.vpl\n{commands}")
     assert count() == 1 and machine("stat", "-c", "%a", "/etc/perun/site.env") == "640\n"
+    check_key_is_private(machine)
+    key = machine("cat", KEY_FILE).strip()
+    machine("env", "-i", "/usr/bin/perun", "backup", "save", "/root/site.backup")  # Cron sets almost no variables.
+    assert "coordinators 1, workers 1" in machine.output_of("env", "-i", "/usr/bin/perun", "doctor")
     machine("systemctl", "stop", "perun-site")
+    check_key_stays_with_the_service(machine)
     log = machine("journalctl", "-u", "perun-site", "-o", "cat")
     assert show("Result") == "success" and "Stopped. The state is in /var/lib/perun/site." in log, log
-    assert "restarting" not in log and "notification message" not in log, log
+    assert "restarting" not in log and "notification message" not in log and key not in log, log
     machine("systemctl", "start", "perun-site")
     assert count() == 2
     machine("sh", "-c", f"kill -KILL {show('MainPID')}")
@@ -150,6 +181,16 @@ def check_site(machine, package):
     machine.install(package)
     assert show("MainPID") != before and count() == 4
     assert machine("find", "/etc/perun/site", "-name", ".perun") == ""
+    assert machine("cat", KEY_FILE).strip() == key
+
+    # The service of 0.4.0 has no key, and an upgrade must not lock out its clients.
+    machine("mv", KEY_FILE, "/root")
+    machine.install(package)
+    assert "site.key" not in machine("ls", "/etc/perun")
+    assert "ready" in machine("runuser", "-u", "nobody", "perun", "get", "workers")
+    guide = (ROOT / "docs/operations/security.md").read_text().split("### The key of the service")[1]
+    machine("sh", "-ec", guide.split("```")[1].removeprefix("sh"))
+    check_key_is_private(machine)
 
     def restart_with(arguments):
         machine("sh", "-c", f"echo 'SITE_ARGUMENTS=\"{arguments}\"' >>/etc/perun/site.env")
@@ -157,6 +198,7 @@ def check_site(machine, package):
 
     restart_with("/etc/perun/site --watch --advertise 127.0.0.2")
     assert count() == 5
+    assert "invalid_api_key" in machine("sh", "-c", f"! perun get workers --api-key $(cat {KEY_FILE}) 2>&1")
     machine("sh", "-ec", "perun invite 127.0.0.3 >/etc/perun/site.join; chown perun /etc/perun/site.join")
     # A copy of the site continues as the first machine, and the service becomes the second.
     machine("sh", "-ec", "systemctl stop perun-site; cp -r /var/lib/perun/site /root/first; rm -r /var/lib/perun/site")

@@ -7,9 +7,11 @@ import subprocess
 
 import pytest
 
-from tests.harness.cluster import Cluster
+from tests.harness.certificates import client_context
+from tests.harness.cluster import Cluster, binary
+from tests.harness.http import Api
 from tests.harness.load import Source
-from tests.harness.process import on_small_disk, wait_until
+from tests.harness.process import free_port, on_small_disk, wait_until
 from tests.harness.run_process import RunProcess
 from tests.harness.stateful import PROGRAM, RATE, Results, cut_power, deploy, differences, finish, pair, with_state_dirs
 from tests.process.cli import run_test
@@ -227,3 +229,34 @@ def test_disk_that_fills_while_the_journal_grows_damages_no_record(tmp_path, pla
         expected = finish(source, results)
         assert differences(results.results, expected) == []
         assert not list(disk.glob("*.aside-*")) and not any("state reset" in line for line in site.lines)
+
+
+def test_only_a_lone_site_without_another_key_uses_the_key_of_the_service(tmp_path):
+    def statuses(*flags):
+        """Returns the responses to a request without a key, and to one with the key of the service."""
+        with RunProcess(tmp_path, "site", "--watch", *flags, env=env) as site:
+            url = site.wait_line("Dashboard: ").split()[-1]
+            tls = client_context(tmp_path / "site/.perun/cluster") if "--advertise" in flags else None
+            assert bool(problems(site)) != key_file.exists() and not any(key in line for line in site.lines)
+            return [Api(url, presented, tls=tls).get("workers").status for presented in (None, key)]
+
+    def refusal():
+        argv = [binary(), "run", "site", "--port", "0"]
+        result = subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True, timeout=60)
+        assert result.returncode == 1 and f"cannot use the key in {key_file}" in result.stderr
+        return result.stderr
+
+    key, key_file = "s" * 64, tmp_path / "site.key"
+    env = {"PERUN_SITE_KEY_FILE": str(key_file), "PERUN_API_KEY": ""}
+    (tmp_path / "site").mkdir()
+    assert statuses() == [200, 200]
+    key_file.symlink_to("missing")
+    refusal()
+    key_file.unlink()
+    for content in "\n", f"{key}\n{key}\n":
+        key_file.write_text(content)
+        assert "one line with a key" in refusal()
+    key_file.write_text(key + "\n")
+    assert statuses() == [401, 200]
+    assert statuses("--api-key", "another") == [401, 401]
+    assert statuses("--advertise", "127.0.0.1", "--port", free_port(3)) == [401, 401]

@@ -172,7 +172,10 @@ TESTED_BY = {
     "docs/operations/upgrade.md": dict.fromkeys(
         ["Upgrade a cluster", "Upgrade a site"], "tests/process/cluster/upgrade_test.py"
     ),
-    "docs/operations/security.md": dict.fromkeys(["TLS and mTLS", "Connector secrets"], THIS_FILE),
+    "docs/operations/security.md": {
+        "The key of the service": "tests/package/package_test.py",
+        **dict.fromkeys(["TLS and mTLS", "Connector secrets"], THIS_FILE),
+    },
     "docs/operations/monitoring.md": {"Check cluster health": THIS_FILE},
     "docs/how-to/inspect.md": dict.fromkeys(
         ["Trace live inputs", "Check the operator counters", "Test a sample message"], THIS_FILE
