@@ -176,7 +176,7 @@ void request_audit(struct request *req, unsigned status, struct text body);
 /* Responds with 429 and returns false if an operator key has used up its allowance of audit lines. */
 bool request_audit_admit(struct request *req);
 /* Call before a worker connects with settings that are not stored. The audit log then has their addresses. If the
- * request has too many addresses, responds with 400 and returns false. */
+ * request has too many addresses, or fails request_audit_admit, responds with an error and returns false. */
 bool request_audit_destinations(struct request *req, const struct connector_def *connector);
 
 /* ---- Waiting ---- */

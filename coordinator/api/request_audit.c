@@ -62,6 +62,26 @@ static bool is_from_files(const struct request *req)
     return key != NULL && text_equal_constant_time(text_of(key), api_presented_key(req->received));
 }
 
+/* ---- The allowance of an operator key ---- */
+bool request_audit_admit(struct request *req)
+{
+    if (req->role != API_ROLE_OPERATOR) return true;
+    const uint64_t *full_ms = map_get_cstr(&req->api->audit_full_ms, req->actor);
+    if (full_ms == NULL || *full_ms < clock_monotonic_ms() + OPERATOR_LINES_BURST * OPERATOR_LINE_MS) return true;
+    request_fail_extra(req, 429, "rate_limited", ",\"retry_after_seconds\":1",
+                       "The key '%s' has made too many changes and connector tests. Try again later", req->actor);
+    return false;
+}
+
+static void charge(const struct request *req, uint64_t lines)
+{
+    if (req->role != API_ROLE_OPERATOR) return;
+    uint64_t *full_ms = map_get_cstr(&req->api->audit_full_ms, req->actor), now_ms = clock_monotonic_ms();
+    if (full_ms == NULL)
+        (void)map_put_cstr(&req->api->audit_full_ms, req->actor, full_ms = mem_zalloc(sizeof *full_ms));
+    *full_ms = (*full_ms > now_ms ? *full_ms : now_ms) + lines * OPERATOR_LINE_MS;
+}
+
 /* ---- Destinations ---- */
 static const char *param_of(const struct connector_def *connector, const char *name)
 {
@@ -93,6 +113,8 @@ static void add_destination(struct request *req, struct text address, const char
 bool request_audit_destinations(struct request *req, const struct connector_def *connector)
 {
     static const char *const urls[] = {"url", "proxy"}, *const lists[] = {"host", "servers", "brokers"};
+    size_t known = req->destinations.count;
+    if (known == 0 && !request_audit_admit(req)) return false;
     for (size_t i = 0; i < ARRAY_COUNT(urls); i++)
         if (param_of(connector, urls[i]) != NULL) add_destination(req, text_of(param_of(connector, urls[i])), NULL);
     for (size_t i = 0; i < ARRAY_COUNT(lists); i++) {
@@ -101,6 +123,8 @@ bool request_audit_destinations(struct request *req, const struct connector_def 
             add_destination(req, text_trim(address), param_of(connector, "port"));
         }
     }
+    /* Each address is charged as a line at once, because many requests can wait for workers at the same time. */
+    charge(req, req->destinations.count - known);
     if (req->destinations.count <= DESTINATIONS_MAX) return true;
     map_free(&req->destinations); /* No worker has been called. */
     request_fail(req, 400, "invalid_request",
@@ -110,26 +134,6 @@ bool request_audit_destinations(struct request *req, const struct connector_def 
 }
 
 /* ---- Logging ---- */
-bool request_audit_admit(struct request *req)
-{
-    if (req->role != API_ROLE_OPERATOR) return true;
-    const uint64_t *full_ms = map_get_cstr(&req->api->audit_full_ms, req->actor);
-    if (full_ms == NULL || *full_ms < clock_monotonic_ms() + OPERATOR_LINES_BURST * OPERATOR_LINE_MS) return true;
-    request_fail_extra(req, 429, "rate_limited", ",\"retry_after_seconds\":1",
-                       "The key '%s' has made too many changes and connector tests. Try again later", req->actor);
-    return false;
-}
-
-static void log_record(struct request *req, const struct audit_record *record)
-{
-    audit_log(record->status == 0 ? NULL : req->backend->loop, record);
-    if (record->class != AUDIT_WRITE || req->role != API_ROLE_OPERATOR) return;
-    uint64_t *full_ms = map_get_cstr(&req->api->audit_full_ms, req->actor), now_ms = clock_monotonic_ms();
-    if (full_ms == NULL)
-        (void)map_put_cstr(&req->api->audit_full_ms, req->actor, full_ms = mem_zalloc(sizeof *full_ms));
-    *full_ms = (*full_ms > now_ms ? *full_ms : now_ms) + OPERATOR_LINE_MS;
-}
-
 /* A long list is split instead of truncated, so that other addresses cannot hide one. */
 static void log_destinations(struct request *req, struct audit_record record)
 {
@@ -139,7 +143,7 @@ static void log_destinations(struct request *req, struct audit_record record)
         text_append_format(&list, "%s%s", list.length == 0 ? " destination=" : ",", entry->key);
         if (--left > 0 && list.length < DESTINATIONS_LINE_BYTES) continue;
         record.fields = list.data;
-        log_record(req, &record);
+        audit_log(record.status == 0 ? NULL : req->backend->loop, &record);
         text_builder_clear(&list);
     }
 }
@@ -181,8 +185,10 @@ void request_audit(struct request *req, unsigned status, struct text body)
                                   .path = req->path,
                                   .request_id = req->request_id,
                                   .fields = req->audit_fields.data};
-    if (has_destinations)
+    if (has_destinations) {
         log_destinations(req, record);
-    else
-        log_record(req, &record);
+        return;
+    }
+    audit_log(status == 0 ? NULL : req->backend->loop, &record);
+    if (class == AUDIT_WRITE) charge(req, 1);
 }

@@ -313,7 +313,7 @@ def test_an_operator_key_has_an_allowance_of_lines(tmp_path):
         assert next(status for status in statuses if status != 200) == 429
         assert send(node, ADMIN, "POST", "connectors/test", body) == 200
         stop(node)
-        assert len(records(node, actor="olga", result="ok")) >= 5000
+        assert sum(r["destination"].count(",") + 1 for r in records(node, actor="olga", result="ok")) >= 5000
 
 
 def test_the_removal_of_an_alarm_is_logged_with_its_rule_and_key(tmp_path):
