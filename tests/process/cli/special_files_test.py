@@ -1,5 +1,7 @@
 """Tests that devices, pipes, directories and huge files are refused wherever a user can name a file, and that no
 library gives the name of a connector's file another meaning."""
+import base64
+import binascii
 import contextlib
 import errno
 import json
@@ -161,7 +163,7 @@ def test_special_names_are_ordinary_file_names(cluster, tmp_path, kind, name):
         params = {**address, **({} if name in ("ca", "credentials_file") else certificates(tmp_path))}
         for variable in SPECIAL_NAMES:
             error = try_stored(cluster, connector(kind, **params | {name: f"env:PERUN_SECRET_{variable}"}))
-            assert f"{name}: cannot read the file: No such file" in error or kind == "mqtt" and "cannot load" in error
+            assert f"{name}: cannot read the file: No such file" in error
     refusal = cluster.api().post("connectors", connector(kind, **params | {name: ""}))
     assert f"params.{name} must be a file name, or omitted" in refusal.json["error"]
 
@@ -186,7 +188,7 @@ def test_pipe_that_appears_during_a_connection_attempt_is_not_opened(cluster, tm
         assert failure.value.errno == errno.ENXIO  # The pipe has no reader.
 
 
-@pytest.mark.parametrize("kind", ["http", "nats", "kafka", "postgres"])
+@pytest.mark.parametrize("kind", CONNECTORS)
 def test_encrypted_key_is_refused_without_a_prompt(cluster, tmp_path, kind):
     params = certificates(tmp_path) | {"key_file": str(tmp_path / "locked.key")}
     for layout in [], ["-traditional"]:
@@ -194,6 +196,15 @@ def test_encrypted_key_is_refused_without_a_prompt(cluster, tmp_path, kind):
             tmp_path, "pkey", "-in", "client.key", "-aes128", "-passout", "pass:secret", "-out", "locked.key", *layout
         )
         assert "key_file: cannot read the file: it is encrypted" in try_stored(cluster, connector(kind, **params))
+
+
+def test_certificate_file_may_contain_an_unused_encrypted_key(cluster, tmp_path):
+    params = certificates(tmp_path)
+    for layout in [], ["-traditional"]:
+        openssl(tmp_path, "pkey", "-in", "client.key", "-aes128", "-passout", "pass:secret", "-out", "locked", *layout)
+        with open(params["cert_file"], "a") as bundle:
+            bundle.write((tmp_path / "locked").read_text())
+    assert "connection refused" in try_stored(cluster, connector("http", **params))
 
 
 def test_coordinator_and_worker_refuse_local_credentials():
@@ -209,9 +220,24 @@ def test_coordinator_and_worker_refuse_local_credentials():
             assert f"parameter {name}" in result.json["error"]
 
 
-def test_nats_sends_no_file_without_a_jwt(cluster):
-    error = try_stored(cluster, connector("nats", credentials_file=__file__))
-    assert "credentials_file: cannot read the file: it contains no user JWT" in error
+def test_nats_sends_only_the_jwt_of_a_credentials_file(cluster, tmp_path):
+    seed = bytes([0x95, 0x00]) + bytes(32)  # The prefix of a user's seed, and its key.
+    seed = base64.b32encode(seed + binascii.crc_hqx(seed, 0).to_bytes(2, "little")).decode().rstrip("=")
+    path, logins = tmp_path / "other", []
+
+    def serve():
+        with server.accept()[0] as client:
+            client.sendall(b'INFO {"nonce":"n","max_payload":1000}\r\n')
+            logins.append(client.makefile().readline())
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        threading.Thread(target=serve, daemon=True).start()
+        spec = connector("nats", servers=f"127.0.0.1:{server.getsockname()[1]}", credentials_file=str(path))
+        path.write_text(f"PASSWORD=hidden\nBEGIN NATS USER JWT\n{seed}\n")
+        assert "credentials_file: cannot read the file: it contains no user JWT" in try_stored(cluster, spec)
+        path.write_text(f"PASSWORD=hidden\nBEGIN NATS USER JWT\neyJ.a.b \r\n{seed}\r\n")
+        try_stored(cluster, spec)
+    assert '"jwt":"eyJ.a.b"' in logins[0] and "hidden" not in logins[0] and seed not in logins[0]
 
 
 def test_postgres_refuses_a_key_that_others_can_read(cluster, tmp_path):

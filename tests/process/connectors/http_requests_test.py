@@ -103,6 +103,8 @@ def test_each_connection_checks_the_current_files_and_results_wait_for_them(scen
     scene.wait_error("key_file: cannot read the file: No such file")
     sign(tmp_path, "client")
     assert [(event["seq"], event["n"]) for event in wait_events(server, 3)] == [(0, 1), (1, 2), (2, 3)]
+    (tmp_path / "ca.crt").write_text((tmp_path / "client.crt").read_text())
+    wait_until(lambda: scene.publish({"seq": 3}) and "certificate" in (scene.placement()["error"] or ""), 30, every=0.3)
 
 
 def test_event_data_stays_inside_its_part_of_the_url(scene):

@@ -15,18 +15,64 @@ static bool contains(struct text content, const char *part)
     return content.length > 0 && memmem(content.data, content.length, part, strlen(part)) != NULL;
 }
 
-static int check_content(const char *name, struct text content, struct text_builder *why)
+static void erase(struct text_builder *content)
 {
-    /* OpenSSL would wait for the passphrase on the worker's terminal. */
-    if (contains(content, "BEGIN ENCRYPTED PRIVATE KEY") || contains(content, "Proc-Type:")) {
-        text_append_cstr(why, "it is encrypted; remove the passphrase with `openssl pkey`");
+    if (content->data != NULL) explicit_bzero(content->data, content->length);
+    text_builder_free(content);
+}
+
+/* True if a PEM block other than a private key has the header of an encryption. */
+static bool has_encrypted_certificate(struct text content)
+{
+    bool is_in_key = false;
+    for (struct text line; content.length > 0;) {
+        (void)text_cut(content, '\n', &line, &content);
+        if (contains(line, "-----BEGIN")) is_in_key = text_ends_with(text_trim(line), "PRIVATE KEY-----");
+        if (!is_in_key && contains(line, "Proc-Type:")) return true;
+    }
+    return false;
+}
+
+/* OpenSSL would wait for the passphrase on the worker's terminal. A certificate file may also contain an encrypted key,
+ * if that is not the key in use. */
+static int refuse_passphrase(const struct connector_params *params, const char *name, struct text content,
+                             struct text_builder *why)
+{
+    bool is_key = strcmp(name, connector_param(params, "key_file", NULL) != NULL ? "key_file" : "cert_file") == 0;
+    bool is_encrypted = is_key ? contains(content, "BEGIN ENCRYPTED PRIVATE KEY") || contains(content, "Proc-Type:")
+                               : has_encrypted_certificate(content);
+    if (!is_encrypted) return 0;
+    text_append_cstr(why, "it is encrypted; remove the passphrase with `openssl pkey`");
+    return ERR_INVALID;
+}
+
+/* Returns the first line that starts with `prefix`, without its blanks, or an empty slice. */
+static struct text find_line(struct text content, const char *prefix)
+{
+    for (struct text line; content.length > 0;) {
+        (void)text_cut(content, '\n', &line, &content);
+        if (text_starts_with(text_trim(line), prefix)) return text_trim(line);
+    }
+    return TEXT("");
+}
+
+/* libnats sends a whole file to the server if it finds no JWT in it. The copy therefore has only the JWT and the seed,
+ * which are recognized by the start of their encodings. */
+static int extract_nats_credentials(struct text_builder *content, struct text_builder *why)
+{
+    struct text_builder original = *content;
+    struct text jwt = find_line(text_builder_view(&original), "eyJ"),
+                seed = find_line(text_builder_view(&original), "SU");
+    if (jwt.length == 0 || seed.length == 0 || !contains(text_builder_view(&original), "NATS USER JWT")) {
+        text_append_cstr(why, "it contains no user JWT and seed; use the `.creds` file of a NATS user");
         return ERR_INVALID;
     }
-    /* libnats would send the whole file to the server in place of the JWT. */
-    if (strcmp(name, "credentials_file") == 0 && !contains(content, "BEGIN NATS USER JWT")) {
-        text_append_cstr(why, "it contains no user JWT; use the `.creds` file of a NATS user");
-        return ERR_INVALID;
-    }
+    *content = (struct text_builder){0};
+    text_append_format(content,
+                       "-----BEGIN NATS USER JWT-----\n%.*s\n------END NATS USER JWT------\n"
+                       "-----BEGIN USER NKEY SEED-----\n%.*s\n------END USER NKEY SEED------\n",
+                       TEXT_ARGS(jwt), TEXT_ARGS(seed));
+    erase(&original);
     return 0;
 }
 
@@ -39,17 +85,22 @@ static void copy_permissions(const char *path, const struct memory_file *copy)
     (void)fchmod(copy->fd, S_IRUSR | shared);
 }
 
-static int copy_file(struct memory_file *copy, const struct connector_param *param, struct text_builder *why)
+static int copy_file(struct memory_file *copy, const struct connector_params *params,
+                     const struct connector_param *param, struct text_builder *why)
 {
-    OWNED(text_builder) content = {0}, ignored = {0};
+    OWNED(text_builder) ignored = {0};
+    struct text_builder content = {0};
     int rc = file_load(param->value, LIMIT_CREDENTIAL_FILE_BYTES_MAX, &content, why);
-    if (rc == 0) rc = check_content(param->name, text_builder_view(&content), why);
+    if (rc == 0)
+        rc = strcmp(param->name, "credentials_file") == 0
+                 ? extract_nats_credentials(&content, why)
+                 : refuse_passphrase(params, param->name, text_builder_view(&content), why);
     if (rc == 0) rc = memory_file_replace(copy, text_builder_view(&content), why);
     if (rc == 0)
         copy_permissions(param->value, copy);
     else if (memory_file_replace(copy, TEXT(""), &ignored) != 0)
         rc = ERR_IO;
-    if (content.data != NULL) explicit_bzero(content.data, content.length);
+    erase(&content);
     return rc;
 }
 
@@ -65,7 +116,7 @@ int credential_files_load(struct credential_files *files, const struct connector
             copy = mem_zalloc(sizeof *copy);
             (void)map_put_cstr(&files->copies, param->name, copy);
         }
-        int rc = copy_file(copy, param, &cause);
+        int rc = copy_file(copy, params, param, &cause);
         if (rc == 0 || first_rc != 0) continue;
         text_append_format(why, "%s: cannot read the file: %s", param->name, text_builder_cstr(&cause));
         first_rc = rc;

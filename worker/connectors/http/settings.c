@@ -7,6 +7,7 @@
 #include "common/base/url.h"
 #include "common/catalog/http_syntax.h"
 
+#define CA_CACHE_S 1L /* A burst of connections parses a large ca_file only once. */
 #define MASKED_BYTES_MIN 8u /* Shorter values are likely to be ordinary words, such as a database name. */
 
 static bool append_origin(struct text_builder *out, const char *prefix, const char *source)
@@ -109,6 +110,10 @@ static void apply_files(struct http_settings *settings, CURL *handle)
     libcurl.curl_easy_setopt(handle, CURLOPT_CAPATH, NULL);
     libcurl.curl_easy_setopt(handle, CURLOPT_SSLCERT, credential_files_path(&settings->files, "cert_file", NULL));
     libcurl.curl_easy_setopt(handle, CURLOPT_SSLKEY, credential_files_path(&settings->files, "key_file", NULL));
+    /* A cached CA or a resumed TLS session would hide a changed file. */
+    if (credential_files_path(&settings->files, "ca_file", NULL) != NULL)
+        libcurl.curl_easy_setopt(handle, CURLOPT_CA_CACHE_TIMEOUT, CA_CACHE_S);
+    libcurl.curl_easy_setopt(handle, CURLOPT_SSL_SESSIONID_CACHE, (long)(settings->files.copies.count == 0));
     libcurl.curl_easy_setopt(handle, CURLOPT_SOCKOPTFUNCTION, on_socket_created);
     libcurl.curl_easy_setopt(handle, CURLOPT_SOCKOPTDATA, settings);
 }

@@ -1010,10 +1010,9 @@ static void on_wake(struct thread_task *task)
     client_end_batch(c);
     client_close_step(c);
 }
-static int client_open_tls(struct mqtt_client *c, struct text_builder *why)
+static int client_open_tls(struct mqtt_client *c, const struct connector_params *params, struct text_builder *why)
 {
-    if (mqtt_tls_open(&c->tls, &c->mqtt) == 0) return 0;
-    text_append_cstr(why, "cannot load ca_file, cert_file or key_file; see the worker log for details");
+    if (mqtt_tls_open(&c->tls, &c->mqtt, params, why) == 0) return 0;
     mqtt_options_free(&c->mqtt);
     return ERR_INVALID;
 }
@@ -1030,7 +1029,7 @@ static int client_open(struct connection **out, const struct connection_options 
 {
     struct mqtt_client *c = mem_zalloc(sizeof *c);
     int rc = mqtt_options_read(&c->mqtt, options->params, why);
-    if (rc == 0) rc = client_open_tls(c, why);
+    if (rc == 0) rc = client_open_tls(c, options->params, why);
     if (rc != 0) {
         free(c);
         return rc;

@@ -3,6 +3,7 @@
 
 #include "common/base/mem.h"
 #include "common/base/url.h"
+#include "worker/connectors/api/credential_files.h"
 
 #define INFLIGHT_DEFAULT 20u /* The native client raises it for some programs. */
 #define WINDOW_DEFAULT 64u /* Larger windows are slower, because Paho searches its lists for each message. */
@@ -128,12 +129,16 @@ void mqtt_options_free(struct mqtt_options *options)
     free(options->url_password);
     options->host = options->address = options->websocket_path = options->url_username = options->url_password = NULL;
 }
-int mqtt_tls_open(struct tls_context **out, const struct mqtt_options *o)
+int mqtt_tls_open(struct tls_context **out, const struct mqtt_options *o, const struct connector_params *params,
+                  struct text_builder *why)
 {
+    OWNED(credential_files) files = {0};
     if (!o->is_tls) return 0;
     int rc = tls_context_open(out, TLS_CLIENT,
                               &(struct tls_files){.ca = o->ca_file, .cert = o->cert_file, .key = o->key_file});
     if (rc == 0 && o->alpn != NULL) tls_context_set_alpn(*out, o->alpn);
+    if (rc != 0 && credential_files_load(&files, params, why) == 0)
+        text_append_cstr(why, "cannot load ca_file, cert_file or key_file; see the worker log for details");
     return rc;
 }
 struct net_stream_target mqtt_link_target(const struct mqtt_options *options, struct tls_context *tls)

@@ -46,7 +46,8 @@ MUST_CHECK int mqtt_options_read(struct mqtt_options *out, const struct connecto
                                  struct text_builder *why);
 void mqtt_options_free(struct mqtt_options *options);
 /* Creates the TLS context, or leaves *out unchanged without TLS. Returns ERR_INVALID if a file is unusable. */
-MUST_CHECK int mqtt_tls_open(struct tls_context **out, const struct mqtt_options *options);
+MUST_CHECK int mqtt_tls_open(struct tls_context **out, const struct mqtt_options *options,
+                             const struct connector_params *params, struct text_builder *why);
 /* Returns the address of the broker. The result borrows both arguments. `tls` is NULL without TLS. */
 struct net_stream_target mqtt_link_target(const struct mqtt_options *options, struct tls_context *tls);
 /* Appends an error prefix such as "broker c1:1883: ". */

@@ -364,8 +364,9 @@ static void on_tick(uv_timer_t *timer)
 {
     struct mqtt_probe *probe = container_of(timer, struct mqtt_probe, timer);
     uint32_t tick_ms = (uint32_t)uv_timer_get_repeat(timer);
-    if (++probe->ticks == 0 && mqtt_tls_open(&probe->tls, &probe->mqtt) != 0)
-        probe_reject(probe, "cannot load the TLS certificate or key files");
+    OWNED(text_builder) why = {0};
+    if (++probe->ticks == 0 && mqtt_tls_open(&probe->tls, &probe->mqtt, probe->params, &why) != 0)
+        probe_reject(probe, text_builder_cstr(&why));
     else if (probe->ticks == 0)
         probe_connect(probe);
     else if (probe->ticks == probe->ticks_max)

@@ -339,9 +339,9 @@ static void paho_diagnose_tls(struct paho *paho)
 {
     const struct mqtt_options *o = &paho->mqtt;
     struct tls_context *tls = NULL;
-    if (mqtt_tls_open(&tls, o) != 0) {
-        paho_end(paho, CONNECTION_REFUSED,
-                 "cannot load ca_file, cert_file or key_file; see the worker log for details");
+    OWNED(text_builder) why = {0};
+    if (mqtt_tls_open(&tls, o, paho->base.options.params, &why) != 0) {
+        paho_end(paho, CONNECTION_REFUSED, text_builder_cstr(&why));
         return;
     }
     paho_link_down(paho);

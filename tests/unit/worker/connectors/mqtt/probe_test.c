@@ -71,7 +71,7 @@ TEST(probe_accepts_login_refusals_but_reports_connection_errors)
     CHECK_STR(run_probe(guarded.port, NULL, NULL), "");
     CHECK_STR(run_probe(tls.port, "ca_file", ca_file), "");
     CHECK(strstr(run_probe(tls.port, "tls", "true"), "certificate") != NULL);
-    CHECK(strstr(run_probe(tls.port, "ca_file", "/nowhere"), "cannot load the TLS certificate or key files") != NULL);
+    CHECK(strstr(run_probe(tls.port, "ca_file", "/nowhere"), "ca_file: cannot read the file") != NULL);
     CHECK(run_probe(tls.port, NULL, NULL)[0] != '\0');
     broker_stop(&broker);
     CHECK(strstr(run_probe(broker.port, NULL, NULL), ": connection refused") != NULL);

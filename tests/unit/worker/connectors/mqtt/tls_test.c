@@ -77,7 +77,7 @@ TEST(wrong_password_missing_ca_file_and_plaintext_broker_are_reported)
 {
     struct broker broker, plain;
     struct rig rig;
-    char ca_file[96], missing[] = "cannot load ca_file", not_tls[] = "TLS: ";
+    char ca_file[96], missing[] = "ca_file: cannot read the file", not_tls[] = "TLS: ";
     rig_client = "native";
     broker_start_tls(&broker);
     plain = broker;
