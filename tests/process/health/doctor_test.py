@@ -322,7 +322,7 @@ def alerts():
 
 
 def test_findings_refer_to_existing_alerts():
-    rows = re.findall(r'^X\((\w+), (\w+), [A-Z]+, "(\w*)",', (ROOT / "cli/commands/findings.def").read_text(), re.M)
+    rows = re.findall(r'^X\((\w+), (\w+), [A-Z]+, "(\w*)",', (ROOT / "cli/monitor/findings.def").read_text(), re.M)
     assert len(rows) >= 20 and all(
         kind.lower() == name and (alert == "" or alert in alerts()) for kind, name, alert in rows
     ), rows
