@@ -101,10 +101,10 @@ void report(struct front *front, enum code code, struct position at, const char 
     memmove(&front->findings[place + 1], &front->findings[place],
             (front->findings_count - place) * sizeof front->findings[0]);
     front->findings[place] =
-        (struct finding){.code = code,
-                         .at = at,
-                         .hint = hint == NULL ? codes[code].hint : hint,
-                         .message = arena_strndup(&front->arena, text_builder_cstr(&message), message.length)};
+        (struct front_finding){.code = code,
+                               .at = at,
+                               .hint = hint == NULL ? codes[code].hint : hint,
+                               .message = arena_strndup(&front->arena, text_builder_cstr(&message), message.length)};
     front->findings_count++;
 }
 
@@ -140,7 +140,7 @@ void report_finish(struct front *front, struct text written, struct diag_list *w
     bool is_strict = !front->options->was_accepted;
     uint32_t errors = why->errors + front->errors + (is_strict ? front->new_errors : 0);
     for (uint32_t i = 0; i < front->findings_count; i++) {
-        const struct finding *found = &front->findings[i];
+        const struct front_finding *found = &front->findings[i];
         enum code_severity severity = codes[found->code].severity;
         bool is_error = severity == CODE_ERROR || (severity == CODE_NEW_ERROR && is_strict);
         struct diag *diag = diag_add(why, is_error ? DIAG_ERROR : DIAG_WARNING, codes[found->code].name, found->at.line,
@@ -154,7 +154,8 @@ void report_finish(struct front *front, struct text written, struct diag_list *w
 
 struct program_new_error report_first_new_error(struct front *front, struct arena *arena)
 {
-    for (const struct finding *found = front->findings; found < front->findings + front->findings_count; found++) {
+    for (const struct front_finding *found = front->findings; found < front->findings + front->findings_count;
+         found++) {
         if (codes[found->code].severity != CODE_NEW_ERROR) continue;
         const char *message =
             front_format(front, "%s on line %u: %s", codes[found->code].name, found->at.line, found->message);

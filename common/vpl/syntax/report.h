@@ -42,7 +42,7 @@ enum code {
     CODE_COUNT
 };
 
-struct finding { /* A diagnostic that is buffered until report_finish(). */
+struct front_finding { /* A diagnostic that is buffered until report_finish(). */
     enum code code;
     struct position at;
     const char *message;
@@ -59,7 +59,7 @@ struct front {
     const struct vpl_options *options;
     /* Sorted by position. When the array is full, errors take priority over warnings, and earlier positions over later
      * ones. */
-    struct finding findings[LIMIT_VPL_DIAGNOSTICS_MAX];
+    struct front_finding findings[LIMIT_VPL_DIAGNOSTICS_MAX];
     uint32_t findings_count;
     uint32_t errors; /* Total number of errors, including those dropped from `findings`. */
     uint32_t new_errors; /* The findings of severity NEW_ERROR. They are not in `errors`, because they stop no pass. */
