@@ -22,7 +22,11 @@ services:
     tmpfs: [ "/tmp" ]
     # A published port cannot reach the container's loopback address, and any other address requires a key.
     command: [ run, /site, --watch, --bind, 0.0.0.0, --state-dir, /data/state ]
-    environment: { PERUN_API_KEY: "${SITE_API_KEY:?set this to an admin key for the API and the dashboard}" }
+    environment:
+      PERUN_API_KEY: "${SITE_API_KEY:?set this to an admin key for the API and the dashboard}"
+      # The URLs of a chat webhook and of a heartbeat service (docs/operations/monitoring.md). Empty means off.
+      PERUN_NOTIFY: "${SITE_NOTIFY:-}"
+      PERUN_HEARTBEAT: "${SITE_HEARTBEAT:-}"
     ports: [ "127.0.0.1:${COORDINATOR_1_PORT:-9100}:9100" ]
     volumes: [ "${SITE_FOLDER:?set this to the absolute path of the folder with the rules}:/site:ro", "site-data:/data" ]
     depends_on: [ mosquitto ]

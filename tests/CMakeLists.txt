@@ -36,6 +36,8 @@ target_link_options(unit_worker_host PRIVATE -Wl,--wrap=fdatasync)
 perun_unit_test(worker/buffer worker_buffer)
 perun_unit_test(worker/agent worker_agent)
 perun_unit_test(worker/api worker_api)
+perun_unit_test(cli common_base)
+target_sources(unit_cli PRIVATE ${PROJECT_SOURCE_DIR}/cli/monitor/notices.c)
 
 # With the fuzz preset, a target links libFuzzer. Otherwise it runs briefly on its corpus.
 function(perun_fuzz_target name inputs)

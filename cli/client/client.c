@@ -185,7 +185,7 @@ static int try_servers(struct client *client, enum http_method method, const cha
     size_t count = client->options->servers.count;
     int last_error = ERR_UNREACHABLE;
     bool has_response = false;
-    for (size_t i = 0; i < count; i++) {
+    for (size_t i = 0; i < (client->keeps_server ? 1 : count); i++) {
         size_t server = (client->server_index + i) % count;
         struct client_response response;
         int rc = call_server(client, server, method, path, body, key, &response);

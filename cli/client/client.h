@@ -29,6 +29,7 @@ struct client {
     const struct client_options *options; /* Borrowed. */
     struct net_loop *loop;
     size_t server_index; /* Index of the server that the next request tries first. */
+    bool keeps_server; /* Requests try no other server. */
     struct rng rng;
     /* Time since which the responding coordinator has had no leader. Empty if the last response was current. */
     char stale_since[32];

@@ -1,5 +1,5 @@
 /* Implements `perun doctor`, which prints the problems of the cluster with the impact and a fix for each. */
-#include "cli/monitor/doctor.h"
+#include "cli/commands/notifier.h"
 
 #define SUBJECTS_SHOWN 5u
 
@@ -7,13 +7,23 @@ static const char *const level_names[LEVELS] = {"critical", "warning", "info"};
 
 struct doctor_command {
     struct client_options options;
+    bool watches;
+    char *notify, *heartbeat;
+    int argc;
+    char **argv;
     bool has_run;
 };
 
+/* PERUN_WATCH belongs to `perun run`. */
+static const struct option option_rows[] = {
+    OPTION_ROW(struct doctor_command, watches, "watch|$PERUN_DOCTOR_WATCH", BOOL, "false",
+               "keep checking for --notify and --heartbeat, which otherwise make one request as a test")
+        OPTION_ROW(struct doctor_command, notify, "notify", TEXT, NULL, NOTIFIER_NOTIFY_HELP)
+            OPTION_ROW(struct doctor_command, heartbeat, "heartbeat", TEXT, NULL, NOTIFIER_HEARTBEAT_HELP)};
+
 static void print_condition(const struct finding *finding)
 {
-    const struct json *c = finding->condition, *affected = json_first(json_get(c, "affected"));
-    const struct json *owner = affected != NULL ? affected : c;
+    const struct json *c = finding->condition, *owner = doctor_owner_of(finding);
     bool is_one = finding->subjects.count <= 1;
     printf("   since  %s", json_text_or(c, "since", ""));
     if (json_bool_or(c, "acknowledgeable", false))
@@ -92,27 +102,57 @@ static void print_json(const struct doctor *d)
     puts(text_builder_cstr(&out));
 }
 
+static int report(const struct doctor *d)
+{
+    size_t counts[LEVELS] = {0};
+    MAP_EACH (entry, &d->findings) counts[((struct finding *)entry->value)->text.level]++;
+    if (client_is_json_output(d->client))
+        print_json(d);
+    else
+        print_findings(d, counts);
+    return counts[CRITICAL] + counts[WARNING] > 0 ? EXIT_FAILED : EXIT_OK;
+}
+
+/* A site's environment has the URLs, but a plain `perun doctor` in it must not page anyone. */
+static const char *url_to_use(const struct doctor_command *command, const char *flag, const char *value)
+{
+    bool is_requested = command->watches;
+    for (int i = 0; i < command->argc; i++) is_requested |= text_starts_with(text_of(command->argv[i]), flag);
+    return is_requested ? value : NULL;
+}
+
 static int execute(struct client *client, char *const *arguments UNUSED)
 {
     struct doctor_command *command = container_of(client->options, struct doctor_command, options);
     OWNED(doctor) d = {0};
-    size_t counts[LEVELS] = {0};
-    int exit_code = doctor_examine(&d, client);
-    if (exit_code != EXIT_OK) return exit_code;
-    command->has_run = true;
-    MAP_EACH (entry, &d.findings) counts[((struct finding *)entry->value)->text.level]++;
-    if (client_is_json_output(client))
-        print_json(&d);
-    else
-        print_findings(&d, counts);
-    return counts[CRITICAL] + counts[WARNING] > 0 ? EXIT_FAILED : EXIT_OK;
+    OWNED(notifier_urls) urls = {0};
+    if (!notifier_urls_read(&urls, "doctor", url_to_use(command, "--notify", command->notify),
+                            url_to_use(command, "--heartbeat", command->heartbeat), NULL))
+        return EXIT_USAGE;
+    if (command->watches && !notifier_is_on(&urls))
+        return command_usage("doctor", "--watch needs --notify URL or --heartbeat URL");
+    if (command->watches) {
+        fprintf(stderr, "Watching %s. Press Ctrl-C to stop.\n", client->options->servers.items[0]);
+        notifier_watch(client, &urls, client->options->servers.items[0]);
+    }
+    bool is_delivered = true;
+    if (notifier_is_on(&urls))
+        is_delivered = notifier_send_once(client, &urls, &d);
+    else if (doctor_examine(&d, client) != EXIT_OK)
+        return EXIT_USAGE;
+    command->has_run = d.coordinator_url != NULL;
+    int exit_code = report(&d);
+    return is_delivered ? exit_code : EXIT_FAILED;
 }
 
 int cmd_doctor(int argc, char **argv)
 {
-    static const struct client_command command = {
-        .name = "doctor", .usage = "this command takes no arguments", .execute = execute};
-    struct doctor_command doctor = {0};
+    static const struct client_command command = {.name = "doctor",
+                                                  .rows = option_rows,
+                                                  .rows_count = ARRAY_COUNT(option_rows),
+                                                  .usage = "this command takes no arguments",
+                                                  .execute = execute};
+    struct doctor_command doctor = {.argc = argc, .argv = argv};
     int exit_code = client_run(&command, &doctor, argc, argv);
     /* Use a distinct exit code if the checks could not run, so that scripts do not mistake this for a result. */
     return exit_code == EXIT_OK || doctor.has_run ? exit_code : EXIT_USAGE;

@@ -1,6 +1,6 @@
 /* Implements `perun run`, a complete site on one machine. The process only supervises its children: a coordinator, a
  * worker, and a process that applies the files (run_apply.c). In a cluster, another child watches the members
- * (run_machine.h), and only a machine with files applies them. */
+ * (run_machine.h), and only a machine with files applies them. A last child sends notifications (notifier.h). */
 #include <stdio.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -33,6 +33,7 @@ static void site_free(struct site *site)
 {
     site_guard_free(&site->guard);
     run_machine_free(&site->machine);
+    notifier_urls_free(&site->notifier_urls);
     free(site->worker_key);
     free(site->apply_key);
     text_builder_free(&site->text);
@@ -60,6 +61,8 @@ static void print_banner(struct site *site)
         fprintf(stderr, "For other commands: export PERUN_SERVER=%s\n", url);
     if (site->is_cluster && !discovery_register(site->state_dir.data))
         fprintf(stderr, "For other commands: export PERUN_STATE_DIR=%s\n", site->state_dir.data);
+    if (!notifier_is_on(&site->notifier_urls))
+        fputs("Notifications: off; to get a message when the site needs attention, add --notify URL\n", stderr);
     OWNED(text_builder) worker = {0}, coordinator = {0};
     text_append_format(&worker, "%s/worker", text_builder_cstr(&site->state_dir));
     text_append_format(&coordinator, "%s/coordinator", text_builder_cstr(&site->state_dir));
@@ -107,7 +110,7 @@ static void announce(struct site *site)
 static bool supervise(struct site *site)
 {
     struct supervisor *supervisor = &site->supervisor;
-    struct child *children[] = {&site->coordinator, &site->worker, &site->apply, &site->members};
+    struct child *children[] = {&site->coordinator, &site->worker, &site->apply, &site->members, &site->notify};
     while (!supervisor->is_stopping) {
         bool was_ready = supervisor->is_ready;
         bool awaits_restart = false;
@@ -138,6 +141,8 @@ static int run_site(struct site *site)
     site->worker = (struct child){.name = "worker", .main = run_worker, .arg = site, .is_condensed = is_condensed};
     site->apply = (struct child){.name = "apply", .main = site->has_files ? run_apply : NULL, .arg = site};
     site->members = (struct child){.name = "members", .main = site->is_cluster ? run_members : NULL, .arg = site};
+    site->notify =
+        (struct child){.name = "notify", .main = notifier_is_on(&site->notifier_urls) ? run_notify : NULL, .arg = site};
     if (!supervisor_open(&site->supervisor)) return EXIT_FAILED;
     text_append_format(&site->supervisor.audit_path, "%s/audit.log", text_builder_cstr(&site->state_dir));
     site->supervisor.reloads = site->options->api_keys != NULL || site->options->tls_cert != NULL;
@@ -147,6 +152,7 @@ static int run_site(struct site *site)
     tls_trust_own_certificate(site->options->tls_cert);
     print_banner(site);
     bool is_graceful = supervise(site);
+    (void)supervisor_stop(&site->supervisor, &site->notify);
     (void)supervisor_stop(&site->supervisor, &site->members);
     (void)supervisor_stop(&site->supervisor, &site->apply);
     is_graceful &= supervisor_stop(&site->supervisor, &site->worker);
@@ -307,6 +313,8 @@ static void guard_files(struct site *site)
     site_guard_init(&site->guard);
     for (size_t i = 0; i < ARRAY_COUNT(paths); i++) site_guard_add(&site->guard, paths[i]);
     site_guard_add(&site->guard, o->site_key_file);
+    site_guard_add(&site->guard, site->notifier_urls.notify.file);
+    site_guard_add(&site->guard, site->notifier_urls.heartbeat.file);
     for (size_t i = 0; i < ARRAY_COUNT(variables); i++) site_guard_add(&site->guard, getenv(variables[i]));
 }
 
@@ -316,6 +324,8 @@ static int run(struct run_options *options, const char *path)
         .options = options, .has_files = path != NULL || options->text != NULL, .started_wall_ms = clock_wall_ms()};
     int exit_code = EXIT_FAILED;
     if (!check_credentials(options)) return EXIT_USAGE;
+    if (!notifier_urls_read(&site.notifier_urls, "run", options->notify, options->heartbeat, options->secrets_dir))
+        return EXIT_USAGE;
     if (site.has_files && !find_files(&site, path)) return EXIT_FAILED;
     if (options->watches && site.path == NULL) return command_usage("run", "--watch needs a folder or a file");
     if (options->prunes && !site.is_folder) return command_usage("run", "--prune needs a folder");

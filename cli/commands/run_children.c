@@ -9,6 +9,7 @@
 #include "worker/node.h"
 
 #define WORKER_CAPACITY "10000" /* The worker's --max-pipelines. A site has no other worker to use. */
+#define CHECK_TIMEOUT_S 10
 
 /* ---- The arguments of the children ---- */
 
@@ -174,4 +175,21 @@ int run_members(void *arg)
 {
     struct site *site = arg;
     return run_machine_watch(&site->machine, site->url.data, site->has_files ? 0 : site->started_wall_ms);
+}
+
+/* Asks only this machine's coordinator, whose failure is then a finding. */
+int run_notify(void *arg)
+{
+    struct site *site = arg;
+    const struct run_options *o = site->options;
+    struct client client;
+    struct client_options options = {.servers = {&site->url.data, 1},
+                                     .api_key = site->apply_key,
+                                     .tls_ca_cert = site->is_cluster ? o->tls_ca_cert : NULL,
+                                     .tls_client_cert = o->tls_cert,
+                                     .tls_client_key = o->tls_key,
+                                     .output = "table",
+                                     .timeout = CHECK_TIMEOUT_S};
+    if (client_open(&client, &options) != EXIT_OK) return EXIT_FAILED;
+    notifier_watch(&client, &site->notifier_urls, site->public_url.data);
 }

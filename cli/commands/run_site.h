@@ -1,6 +1,7 @@
 /* The parts of `perun run`. Private to cmd_run.c and run_*.c. */
 #pragma once
 
+#include "cli/commands/notifier.h"
 #include "cli/commands/run_machine.h"
 #include "cli/core/commands.h"
 #include "cli/local/site_guard.h"
@@ -24,9 +25,10 @@ struct site {
     bool has_files, is_folder, is_program, is_new, is_cluster;
     unsigned port;
     uint64_t started_wall_ms;
+    struct notifier_urls notifier_urls;
     struct site_guard guard;
     struct supervisor supervisor;
-    struct child coordinator, worker, apply, members;
+    struct child coordinator, worker, apply, members, notify;
 };
 
 /* ---- run_claim.c ---- */
@@ -51,6 +53,7 @@ bool run_has_keys(const struct run_options *options); /* True with --api-key or 
 int run_coordinator(void *arg);
 int run_worker(void *arg);
 int run_members(void *arg);
+int run_notify(void *arg);
 
 /* ---- run_apply.c ---- */
 

@@ -128,10 +128,16 @@ static bool check_node(struct doctor *d, const struct json *node)
         check_certificate(d, name.data, (int64_t)number);
     if (json_as_u64(json_get(node, "disk_free_bytes"), &number) == 0) check_disk(d, name.data, (double)number);
     if (json_bool_or(node, "log_damaged", false)) add_finding(d, FOUND_LOG_DAMAGED, name.data, NULL);
+    if (error != NULL) map_put_cstr(&d->unexamined, name.data, d);
     if (error == NULL || is_reported_down(d, node)) return error == NULL;
     text_append_format(&message, "disk, certificate and clock checks for %s: the coordinator cannot query %s (%s)",
                        name.data, json_text_or(node, "address", ""), error);
-    map_put_cstr(&d->skipped, message.data, d);
+    /* This subject differs from the node's name, so that the finding ends once the node is known to be down. */
+    text_append_format(&name, " at %s", json_text_or(node, "address", ""));
+    if (d->is_monitoring)
+        add_finding(d, FOUND_NODE_UNCHECKED, name.data, error);
+    else
+        map_put_cstr(&d->skipped, message.data, d);
     return false;
 }
 
@@ -293,9 +299,10 @@ static void check_worker(void *arg, const struct json *w)
         add_finding(d, FOUND_WORKER_LOST, id, loss_reason(workers, id, json_text_or(w, "status_reason", NULL)));
     if (strcmp(status, "draining") == 0) add_finding(d, FOUND_WORKER_DRAINING, id, NULL);
     if (json_bool_or(w, "flapping", false)) add_finding(d, FOUND_WORKER_FLAPPING, id, NULL);
-    if (!is_ready) return;
     OWNED(text_builder) name = {0};
     text_append_format(&name, "worker %s", id);
+    if (is_lost) map_put_cstr(&d->unexamined, name.data, d);
+    if (!is_ready) return;
     bool has_version_mismatch = workers->version != NULL && strcmp(version, workers->version) != 0;
     if (has_version_mismatch) add_finding(d, FOUND_VERSIONS_DIFFER, text_builder_cstr(&name), version);
     if (strcmp(json_text_or(w, "transport", "ws"), "rest") == 0) add_finding(d, FOUND_WORKER_NO_WEBSOCKET, id, NULL);
@@ -363,7 +370,7 @@ static void check_keys(struct doctor *d)
     for (const struct json *key = json_first(json_get(d->conditions.json, "short_keys")); key != NULL;
          key = json_next(key)) {
         struct text name = TEXT("(name requires an admin key)");
-        if (json_is(key, JSON_STRING)) INVARIANT(json_as_text(key, &name) == 0);
+        if (json_is(key, JSON_STRING) && !d->is_monitoring) INVARIANT(json_as_text(key, &name) == 0);
         struct finding *finding = add_finding(d, FOUND_SHORT_KEY, name.data, NULL);
         finding->count++;
         if (!d->is_exposed) finding->text.level = INFO;
@@ -522,16 +529,44 @@ int doctor_examine(struct doctor *d, struct client *client)
     int exit_code = client_call_checked(client, HTTP_GET, "/members", NULL, &members);
     if (exit_code != EXIT_OK) return exit_code;
     d->coordinator_url = client->options->servers.items[client->server_index];
+    client->keeps_server = client->stale_since[0] != '\0'; /* No other coordinator has answered with a leader. */
     d->is_brief = client_is_brief_for(client, members.json);
     check_members(d, members.json);
     check_workers(d, members.json);
     check_pipelines(d);
     check_authentication(d, members.json);
     check_keys(d);
-    check_alarms(d);
-    check_sources(d);
+    if (!d->is_monitoring) {
+        check_alarms(d);
+        check_sources(d);
+    }
     check_nodes(d);
+    client->keeps_server = false;
     return EXIT_OK;
+}
+
+bool doctor_monitor(struct doctor *d, struct client *client)
+{
+    char *errors = NULL;
+    size_t length = 0, position = 0;
+    FILE *previous = client->errors;
+    client->errors = open_memstream(&errors, &length);
+    INVARIANT(client->errors != NULL);
+    d->is_monitoring = true;
+    bool has_run = doctor_examine(d, client) == EXIT_OK && d->skipped.count == 0;
+    (void)fclose(client->errors);
+    client->errors = previous;
+    const struct map_entry *skipped = map_next(&d->skipped, &position);
+    errors[strcspn(errors, ";\n")] = '\0'; /* The client's advice names flags that `perun run` does not have. */
+    if (!has_run) add_finding(d, FOUND_CHECK_FAILED, NULL, skipped != NULL ? skipped->key : errors);
+    free(errors);
+    return has_run && client->stale_since[0] == '\0';
+}
+
+const struct json *doctor_owner_of(const struct finding *finding)
+{
+    const struct json *affected = json_first(json_get(finding->condition, "affected"));
+    return affected != NULL ? affected : finding->condition;
 }
 
 void doctor_append_fix(struct text_builder *out, const struct doctor *d, const struct finding *finding)
@@ -557,4 +592,5 @@ void doctor_free(struct doctor *d)
     client_response_free(&d->conditions);
     map_free(&d->findings);
     map_free(&d->skipped);
+    map_free(&d->unexamined);
 }

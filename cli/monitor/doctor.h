@@ -25,11 +25,13 @@ struct finding {
 
 struct doctor {
     bool is_brief; /* The findings about failover are omitted. */
+    bool is_monitoring; /* See doctor_monitor. */
     bool is_exposed; /* The API is reachable from other hosts. */
     struct client *client;
     struct map findings; /* Maps problem and cause to an owned struct finding. */
     struct client_response conditions;
     struct map skipped; /* Set of messages that describe the checks that could not run. */
+    struct map unexamined; /* Set of the nodes whose disk, certificate and clock are unknown, such as "worker w1". */
     uint64_t members, workers, pipelines;
     const char *coordinator_url; /* Coordinator URL to use in suggested commands. Borrowed from the options. */
 };
@@ -37,6 +39,12 @@ struct doctor {
 /* Runs the checks, and fills *out, which must be zeroed. Returns an exit code, and prints an error if no check could
  * run. The caller frees *out in either case. */
 int doctor_examine(struct doctor *out, struct client *client);
+/* Like doctor_examine, for repeated checks. It prints nothing, and omits the checks that involve pipelines or brokers.
+ * A check that cannot run becomes a critical finding. Returns false if findings may be missing or out of date, apart
+ * from those of the unexamined nodes. */
+bool doctor_monitor(struct doctor *out, struct client *client);
+/* Returns the object with the group and the pipeline in which a health condition is acknowledged. */
+const struct json *doctor_owner_of(const struct finding *finding);
 /* Appends the suggested fix and expands the placeholder of findings.def. */
 void doctor_append_fix(struct text_builder *out, const struct doctor *d, const struct finding *finding);
 void doctor_free(struct doctor *d);

@@ -11,11 +11,11 @@ def openssl(folder, *argv):
     subprocess.run(["openssl", *map(str, argv)], cwd=folder, check=True, capture_output=True, timeout=60)
 
 
-def sign(folder, name, extension=ADDRESS):
+def sign(folder, name, extension=ADDRESS, days=9):
     """Issues a new certificate `name` from the test CA and replaces any existing files, as a renewal does."""
     request = ["-keyout", f"{name}.key.new", "-out", f"{name}.csr", "-subj", f"/CN={name}", "-addext", extension]
     openssl(folder, "req", *NEW_KEY, *request)
-    issuer = ["-CA", "ca.crt", "-CAkey", "ca.key", "-CAcreateserial", "-days", 9, "-copy_extensions", "copy"]
+    issuer = ["-CA", "ca.crt", "-CAkey", "ca.key", "-CAcreateserial", "-days", days, "-copy_extensions", "copy"]
     openssl(folder, "x509", "-req", "-in", f"{name}.csr", *issuer, "-out", f"{name}.crt.new")
     for suffix in ("crt", "key"):
         os.replace(folder / f"{name}.{suffix}.new", folder / f"{name}.{suffix}")

@@ -57,9 +57,9 @@ class GrownSite(contextlib.ExitStack):
     def start_first(self, **env):
         return self.run(1, f"{self.advertise} --port {self.port}", **env)
 
-    def start_joined(self, number, flags=""):
+    def start_joined(self, number, flags="", **env):
         shutil.copy(self.folder / f"m{number}.join", self.home(number))
-        machine = self.run(number, self.join.replace("m2", f"m{number}") + flags)
+        machine = self.run(number, self.join.replace("m2", f"m{number}") + flags, **env)
         identity = self.home(2) / ".perun/m2.join/cluster"
         key = (identity / "admin.key").read_text().strip()
         self.api = Api(f"https://127.0.0.2:{self.port}", key, tls=client_context(identity))

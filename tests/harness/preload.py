@@ -100,6 +100,15 @@ def rewindable_clock(trigger, seconds):
     }
 
 
+def fast_waits(process_name, trigger):
+    """Returns an environment in which each wait of an idle process takes 50 ms while the file `trigger` exists."""
+    return {
+        "LD_PRELOAD": _build_library("fast_waits.c"),
+        "FAST_WAITS_PROCESS": process_name,
+        "FAST_WAITS_TRIGGER": str(trigger),
+    }
+
+
 def no_netlink():
     """Returns an environment that hides network interface changes from Chromium. Otherwise, starting or stopping a
     container can abort a page load."""

@@ -1,4 +1,4 @@
-"""An HTTP server that records the requests of the HTTP sink."""
+"""An HTTP server that records the requests of the HTTP sink and of notifications."""
 import collections
 import contextlib
 import http.server
@@ -25,7 +25,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             super().handle()
 
     def do_POST(self):
-        length = int(self.headers["content-length"])
+        length = int(self.headers.get("content-length", 0))
         request = Request(self.path, self.headers, self.rfile.read(length))
         if len(request.body) < length:
             return
@@ -39,6 +39,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.send_header(name, value)
         self.end_headers()
         self.wfile.write(body.encode())
+
+    do_GET = do_POST
 
     def log_message(self, *_):
         pass

@@ -280,7 +280,13 @@ PURE = [
     "coordinator/control",
     "common/engine",
 ]
-PURE_FILES = {"common/net/audit_summary.c", "worker/agent/session.c", "worker/agent/session.h"}
+PURE_FILES = {
+    "cli/monitor/notices.c",
+    "cli/monitor/notices.h",
+    "common/net/audit_summary.c",
+    "worker/agent/session.c",
+    "worker/agent/session.h",
+}
 PURE_BANNED_INCLUDES = {
     "time.h",
     "pthread.h",

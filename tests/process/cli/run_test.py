@@ -99,6 +99,7 @@ def test_starter_folder_passes_its_test_and_raises_an_alarm(tmp_path, plant):
         assert [line for line in site.lines if " info: " not in line] == [
             f"Dashboard: {site.url}",
             f"For other commands: export PERUN_SERVER={site.url}",
+            "Notifications: off; to get a message when the site needs attention, add --notify URL",
             "State: site/.perun (new and empty)",
             "connector plant: created",
             "group site: created, running",

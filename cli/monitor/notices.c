@@ -1,0 +1,276 @@
+/* Implements the rules of notices.h. */
+#include "cli/monitor/notices.h"
+
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+
+#define CONFIRM_MS 60000u
+#define END_MS 30000u /* A finding has ended after this time without an observation. */
+#define QUIET_MS 300000u /* Between two messages. */
+#define RETRY_MS 20000u
+#define UNDELIVERED_MS_MAX 300000u
+#define HEARTBEAT_MS 60000u
+#define FORGET_MS 3600000u /* A finding that returns sooner is not new. */
+#define SUBJECTS_SHOWN 5u
+#define DETAIL_BYTES_MAX 500u /* For a sender, a list of subjects, a cause or a fix. */
+#define TRAILER_BYTES 100u
+
+/* The parts of a message. Later ones are the first to be cut. */
+enum section { NOT_LISTED, NEW_CRITICAL, NEW_WARNING, ENDED, STILL_CRITICAL, STILL_WARNING, SECTIONS };
+
+struct notice {
+    char *subject, *problem, *cause, *fix;
+    enum notice_class class;
+    bool is_critical;
+    uint64_t count, sent_count;
+    uint64_t since_ms, seen_ms, lasted_ms;
+    bool is_confirmed; /* A fault stays confirmed until its end is delivered. */
+    bool is_sent; /* The receiver knows the finding, and does not know its end. */
+    bool was_sent; /* The receiver knows an earlier occurrence. */
+    enum section section; /* Its place in the latest message. */
+};
+
+static bool has_ended(const struct notices *n, const struct notice *notice)
+{
+    return n->check_ms >= notice->seen_ms + END_MS;
+}
+
+static bool is_unsent_start(const struct notice *notice)
+{
+    return notice->is_confirmed && !notice->is_sent;
+}
+
+/* A fault that began and ended while the receiver was down also has an unsent end. */
+static bool is_unsent_end(const struct notices *n, const struct notice *notice)
+{
+    return notice->class == NOTICE_FAULT && has_ended(n, notice) && (notice->is_sent || notice->is_confirmed);
+}
+
+static bool is_repeated(const struct notices *n, const struct notice *notice)
+{
+    bool has_grown = notice->class == NOTICE_LOSS && notice->count > notice->sent_count;
+    return notice->is_sent && !has_ended(n, notice) &&
+           (notice->class == NOTICE_FAULT || (has_grown && n->check_ms >= n->remind_at_ms));
+}
+
+static void notice_destroy(struct notice *notice)
+{
+    free(notice->subject);
+    free(notice->problem);
+    free(notice->cause);
+    free(notice->fix);
+    free(notice);
+}
+
+void notices_free(struct notices *n)
+{
+    MAP_EACH (entry, &n->items) notice_destroy(entry->value);
+    map_free(&n->items);
+}
+
+/* ---- Checks ---- */
+
+void notices_observe(struct notices *n, const struct observation *o, uint64_t now_ms)
+{
+    OWNED(text_builder) key = {0};
+    text_append_format(&key, "%d %s %s", (int)o->class, o->kind, o->subject);
+    struct notice *notice = map_get(&n->items, text_builder_view(&key));
+    if (notice == NULL) {
+        notice = mem_zalloc(sizeof *notice);
+        *notice = (struct notice){.subject = mem_strdup(o->subject), .class = o->class, .since_ms = now_ms};
+        map_put(&n->items, text_builder_view(&key), notice);
+    } else if (notice->seen_ms == n->check_ms) {
+        notice->lasted_ms += now_ms - n->check_ms;
+    } else if (has_ended(n, notice) && !is_unsent_end(n, notice)) {
+        notice->since_ms = now_ms;
+    }
+    notice->count = o->count + (notice->seen_ms == now_ms ? notice->count : 0);
+    notice->seen_ms = now_ms;
+    notice->is_confirmed |= notice->lasted_ms >= CONFIRM_MS;
+    notice->is_critical = o->is_critical;
+    mem_replace(&notice->problem, o->problem);
+    mem_replace(&notice->cause, o->cause);
+    mem_replace(&notice->fix, o->fix);
+}
+
+/* Extends the findings that this check may have missed. A critical finding can replace or hide a warning about its
+ * subject, as a full disk replaces a nearly full one. */
+static void keep_hidden(struct notices *n, bool is_complete, const struct map *unexamined, uint64_t now_ms)
+{
+    OWNED(map) critical = {0};
+    MAP_EACH (entry, &n->items) {
+        struct notice *notice = entry->value;
+        if (notice->is_critical && notice->seen_ms == now_ms) map_put_cstr(&critical, notice->subject, notice);
+    }
+    MAP_EACH (entry, &n->items) {
+        struct notice *notice = entry->value;
+        bool is_hidden = !is_complete || (!notice->is_critical && map_get_cstr(&critical, notice->subject) != NULL);
+        MAP_EACH (node, unexamined) is_hidden |= text_ends_with(text_of(notice->subject), node->key);
+        if (is_hidden && (notice->is_confirmed || notice->is_sent) && !has_ended(n, notice)) notice->seen_ms = now_ms;
+    }
+}
+
+void notices_end_check(struct notices *n, bool is_complete, const struct map *unexamined, uint64_t now_ms)
+{
+    bool has_news = false;
+    keep_hidden(n, is_complete, unexamined, now_ms);
+    if (n->first_check_ms == 0) n->first_check_ms = now_ms;
+    n->check_ms = now_ms;
+    MAP_EACH (entry, &n->items) {
+        struct notice *notice = entry->value;
+        if (has_ended(n, notice)) {
+            notice->lasted_ms = 0;
+            if (notice->class != NOTICE_FAULT) notice->is_confirmed = false;
+            if (notice->class == NOTICE_LOSS) notice->is_sent = false;
+        }
+        has_news |= is_unsent_start(notice) || is_unsent_end(n, notice) ||
+                    (is_repeated(n, notice) && now_ms >= n->remind_at_ms);
+        if (now_ms >= notice->seen_ms + FORGET_MS && !is_unsent_end(n, notice))
+            notice_destroy(map_remove_cstr(&n->items, entry->key));
+    }
+    if (!has_news) n->undelivered_since_ms = 0;
+}
+
+/* ---- When to send ---- */
+
+bool notices_is_due(const struct notices *n)
+{
+    uint64_t latest_start_ms = 0; /* Of the faults that continue. */
+    bool is_due = false, is_urgent = false;
+    MAP_EACH (entry, &n->items) {
+        const struct notice *notice = entry->value;
+        if (notice->class == NOTICE_FAULT && !has_ended(n, notice) && notice->since_ms > latest_start_ms)
+            latest_start_ms = notice->since_ms;
+    }
+    MAP_EACH (entry, &n->items) {
+        const struct notice *notice = entry->value;
+        bool has_begun = is_unsent_start(notice) && notice->seen_ms == n->check_ms;
+        bool is_last = latest_start_ms == 0 || latest_start_ms + CONFIRM_MS < notice->since_ms;
+        bool has_waited = notice->is_confirmed && n->check_ms >= notice->seen_ms + QUIET_MS;
+        is_urgent |= has_begun && notice->is_critical && !notice->was_sent;
+        is_due |= has_begun || (is_unsent_end(n, notice) && (is_last || has_waited)) ||
+                  (is_repeated(n, notice) && n->check_ms >= n->remind_at_ms);
+    }
+    return n->check_ms >= n->retry_at_ms && (is_urgent || (is_due && n->check_ms >= n->quiet_until_ms));
+}
+
+/* In its first minute, a process cannot tell how long a finding has lasted. It may be one of many that crash. */
+bool notices_take_heartbeat(struct notices *n)
+{
+    bool is_starting = n->check_ms < n->first_check_ms + CONFIRM_MS && n->heartbeat_at_ms == 0;
+    if (n->check_ms < n->heartbeat_at_ms) return false;
+    if (n->undelivered_since_ms != 0 && n->check_ms >= n->undelivered_since_ms + UNDELIVERED_MS_MAX) return false;
+    MAP_EACH (entry, &n->items) {
+        const struct notice *notice = entry->value;
+        if (notice->is_critical && (notice->lasted_ms >= CONFIRM_MS || (is_starting && notice->seen_ms == n->check_ms)))
+            return false;
+    }
+    n->heartbeat_at_ms = n->check_ms + HEARTBEAT_MS - NOTICES_CHECK_MS / 2; /* The nearest check sends it. */
+    return true;
+}
+
+/* ---- The message ---- */
+
+static enum section section_of(const struct notices *n, const struct notice *notice)
+{
+    if (is_unsent_end(n, notice)) return ENDED;
+    if (is_repeated(n, notice)) return notice->is_critical ? STILL_CRITICAL : STILL_WARNING;
+    if (notice->is_sent || notice->seen_ms != n->check_ms) return NOT_LISTED;
+    return notice->is_critical ? NEW_CRITICAL : NEW_WARNING;
+}
+
+static void append_detail(struct text_builder *out, const char *prefix, const char *detail)
+{
+    struct text shown = text_prefix(text_of(detail), DETAIL_BYTES_MAX);
+    if (shown.length > 0)
+        text_append_format(out, "%s%.*s%s", prefix, TEXT_ARGS(shown), detail[shown.length] == '\0' ? "" : "...");
+}
+
+/* Describes all findings that have the section and the problem of `first`, and returns their number. */
+static size_t append_paragraph(struct text_builder *out, const struct notices *n, const struct notice *first)
+{
+    static const char *const labels[SECTIONS] = {[NEW_CRITICAL] = "Critical",
+                                                 [NEW_WARNING] = "Warning",
+                                                 [ENDED] = "Resolved",
+                                                 [STILL_CRITICAL] = "Still critical",
+                                                 [STILL_WARNING] = "Still a warning"};
+    OWNED(text_builder) subjects = {0};
+    size_t count = 0;
+    bool is_one_cause = true;
+    MAP_EACH (entry, &n->items) {
+        const struct notice *notice = entry->value;
+        if (notice->section != first->section || strcmp(notice->problem, first->problem) != 0) continue;
+        is_one_cause &= strcmp(notice->cause, first->cause) == 0;
+        if (count++ < SUBJECTS_SHOWN) append_detail(&subjects, subjects.length == 0 ? "" : ", ", notice->subject);
+    }
+    if (count > SUBJECTS_SHOWN) text_append_format(&subjects, " and %zu more", count - SUBJECTS_SHOWN);
+    text_append_format(out, "\n\n%s", labels[first->section]);
+    append_detail(out, ": ", text_builder_cstr(&subjects));
+    append_detail(out, ": ", first->problem);
+    if (first->section == ENDED) return count;
+    if (first->cause[0] != '\0') {
+        text_append_cstr(out, "\nCause");
+        append_detail(out, " for ", is_one_cause ? "" : first->subject);
+        append_detail(out, ": ", first->cause);
+    }
+    append_detail(out, "\nFix: ", first->fix);
+    return count;
+}
+
+/* Returns the number of findings that do not fit. */
+static size_t append_section(struct text_builder *out, const struct notices *n, enum section section)
+{
+    OWNED(map) problems = {0};
+    size_t omitted = 0;
+    MAP_EACH (entry, &n->items) {
+        OWNED(text_builder) paragraph = {0};
+        struct notice *notice = entry->value;
+        if (notice->section != section || map_put_cstr(&problems, notice->problem, notice) != NULL) continue;
+        size_t count = append_paragraph(&paragraph, n, notice);
+        if (out->length + paragraph.length + TRAILER_BYTES <= NOTICES_TEXT_BYTES_MAX)
+            text_append(out, text_builder_view(&paragraph));
+        else
+            omitted += count;
+    }
+    return omitted;
+}
+
+void notices_begin_delivery(struct notices *n, const char *sender, struct text_builder *out)
+{
+    bool is_failing = false, is_degraded = false;
+    size_t omitted = 0;
+    MAP_EACH (entry, &n->items) {
+        struct notice *notice = entry->value;
+        notice->section = section_of(n, notice);
+        if (notice->seen_ms != n->check_ms && !is_repeated(n, notice)) continue;
+        is_failing |= notice->is_critical;
+        is_degraded = true;
+        omitted += notice->section == NOT_LISTED;
+    }
+    append_detail(out, "", sender);
+    text_append_format(out, " is %s", is_failing ? "failing" : is_degraded ? "degraded" : "healthy");
+    for (enum section section = NEW_CRITICAL; section < SECTIONS; section++) omitted += append_section(out, n, section);
+    if (omitted > 0)
+        text_append_format(out, "\n\n%zu more finding%s; for the full list, run: perun doctor", omitted,
+                           omitted == 1 ? "" : "s");
+    if (n->undelivered_since_ms == 0) n->undelivered_since_ms = n->check_ms;
+}
+
+void notices_end_delivery(struct notices *n, bool is_delivered, uint64_t now_ms)
+{
+    if (!is_delivered) {
+        n->retry_at_ms = now_ms + RETRY_MS;
+        return;
+    }
+    MAP_EACH (entry, &n->items) {
+        struct notice *notice = entry->value;
+        if (notice->section == NOT_LISTED) continue;
+        notice->is_sent = notice->section != ENDED;
+        notice->is_confirmed &= notice->is_sent;
+        notice->was_sent = true;
+        notice->sent_count = notice->count;
+    }
+    n->undelivered_since_ms = 0;
+    n->quiet_until_ms = now_ms + QUIET_MS;
+    n->remind_at_ms = now_ms + CLOCK_DAY_MS;
+}

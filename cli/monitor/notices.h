@@ -1,0 +1,52 @@
+/* Decides when findings are sent to the owner of a site, and writes the message. The module does no I/O. All times are
+ * monotonic milliseconds, and must not decrease.
+ *
+ * - A finding is confirmed once it has been present for a minute. A gap shorter than 30 s pauses that count, and a
+ *   longer one ends the finding.
+ * - A message also lists the findings that are not confirmed yet, so that one fault causes one message.
+ * - The end of a finding waits up to five minutes for the findings that began with it or later, for the same reason.
+ * - Messages are five minutes apart, unless a critical finding is new. */
+#pragma once
+
+#include "common/base/map.h"
+
+#define NOTICES_CHECK_MS 10000u /* The intended time between two checks. */
+#define NOTICES_TEXT_BYTES_MAX 3500u /* Chat services accept about 4,000 characters. */
+
+enum notice_class {
+    NOTICE_FAULT, /* Is repeated daily, and its end is sent. */
+    NOTICE_LOSS, /* Is sent once, and repeated daily only if its count has grown. */
+    NOTICE_SETTING, /* Is sent once. */
+};
+
+struct observation { /* A finding that needs action. The strings are valid UTF-8, may be empty, and are copied. */
+    const char *kind, *subject; /* These and the class identify the finding. */
+    enum notice_class class;
+    bool is_critical;
+    const char *problem, *cause, *fix;
+    uint64_t count;
+};
+
+struct notices { /* A zeroed struct has seen no check. */
+    struct map items; /* Owns its values. */
+    uint64_t first_check_ms, check_ms; /* The first and the latest check. */
+    uint64_t quiet_until_ms, remind_at_ms, retry_at_ms, heartbeat_at_ms;
+    uint64_t undelivered_since_ms; /* 0 unless a message is being sent or has failed. */
+};
+
+/* Records one check. Call notices_observe for each finding and then notices_end_check, all with the same `now_ms`,
+ * which is not 0. An incomplete check ends no finding. Neither does a finding end while its subject ends with a name in
+ * the set `unexamined`.
+ */
+void notices_observe(struct notices *notices, const struct observation *observation, uint64_t now_ms);
+void notices_end_check(struct notices *notices, bool is_complete, const struct map *unexamined, uint64_t now_ms);
+
+/* The following functions use the time of the latest check. */
+bool notices_is_due(const struct notices *notices);
+/* Appends a message about the current state, which starts with `sender`. Call notices_end_delivery before the next
+ * message. Checks may continue meanwhile. */
+void notices_begin_delivery(struct notices *notices, const char *sender, struct text_builder *out);
+void notices_end_delivery(struct notices *notices, bool is_delivered, uint64_t now_ms);
+/* Returns true once a minute, unless a critical finding has lasted a minute or a message is five minutes overdue. */
+bool notices_take_heartbeat(struct notices *notices);
+void notices_free(struct notices *notices);

@@ -1,0 +1,224 @@
+"""Sends notifications and heartbeats to a real HTTPS receiver. tests/unit/cli tests their timing."""
+import contextlib
+import json
+import os
+import signal
+import socket
+import ssl
+import threading
+
+import pytest
+
+from tests.harness.certificates import create_ca, sign
+from tests.harness.cli import perun
+from tests.harness.cluster import Broker, binary
+from tests.harness.grown_site import GrownSite
+from tests.harness.load import new_client
+from tests.harness.preload import fast_waits
+from tests.harness.process import Process, free_port, wait_until
+from tests.harness.run_process import RunProcess
+from tests.harness.webhook import Webhook
+
+TOKEN = "token-in-the-url"
+KEYS = {role: f"{role}-key-of-sufficient-length" for role in ("admin", "viewer")}
+
+
+class Receiver(Webhook):
+    """Its `env` makes perun use and trust it. The notifier's time runs fast during wait()."""
+
+    def __init__(self, folder):
+        self.folder = folder / "receiver"
+        self.folder.mkdir()
+        create_ca(self.folder)
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(self.folder / "server.crt", self.folder / "server.key")
+        super().__init__(lambda request: (self.status if request.body else 200, {}, TOKEN * 1000), context)
+        self.status, self.trigger = 200, self.folder / "fast"
+        self.urls = {"PERUN_NOTIFY": f"{self.url}/{TOKEN}?chat_id=7", "PERUN_HEARTBEAT": f"{self.url}/{TOKEN}/ping"}
+        self.env = {"SSL_CERT_FILE": str(self.folder / "ca.crt"), **self.urls}
+
+    def fast_env(self, process_name="perun-notify"):
+        return self.env | fast_waits(process_name, self.trigger)
+
+    def messages(self):
+        bodies = [json.loads(request.body) for request in self.accepted if request.body]
+        assert all(list(body) == ["text"] for body in bodies), bodies
+        return [body["text"] for body in bodies]
+
+    def heartbeats(self):
+        return len([request for request in self.accepted if not request.body])
+
+    def wait(self, condition, what):
+        self.trigger.touch()
+        wait_until(condition, 60, what)
+        self.trigger.unlink()
+
+    def next_message(self):
+        count = len(self.messages())
+        self.wait(lambda: len(self.messages()) > count, "a message")
+        return self.messages()[count]
+
+    def wait_heartbeats(self, count):
+        total = self.heartbeats() + count
+        self.wait(lambda: self.heartbeats() >= total, "heartbeats")
+
+
+@pytest.fixture
+def receiver(tmp_path):
+    with Receiver(tmp_path) as running:
+        yield running
+
+
+@pytest.fixture
+def broker(tmp_path):
+    running = Broker(tmp_path).start()
+    (tmp_path / "site").mkdir()
+    write_connector(tmp_path, "plant", "mqtt", host="127.0.0.1", port=running.port)
+    for name in "ab":
+        rule = f'stream {name.upper()} = In.from(plant, topic: "in/{name}").to(plant, topic: "out/{name}")'
+        (tmp_path / f"site/{name}.vpl").write_text(rule)
+    yield running
+    running.stop()
+
+
+def write_connector(folder, name, kind, **params):
+    connector = {"name": name, "connector_type": kind, "params": params}
+    (folder / f"site/{name}.json").write_text(json.dumps({"connectors": [connector]}))
+
+
+def wait_conditions(api, expected):
+    def found():
+        conditions = api.get("conditions").json["conditions"]
+        return {(c["pipeline"], c["type"]) for c in conditions if c["severity"] != "info"}
+
+    wait_until(lambda: found() == expected, 60, f"the conditions {expected}")
+
+
+def test_a_broker_outage_gives_one_message_and_one_recovery(tmp_path, broker, receiver):
+    with RunProcess(tmp_path, "site", env=receiver.fast_env()) as site:
+        receiver.wait_heartbeats(3)
+        assert receiver.messages() == [] and not any("--notify" in line for line in site.lines)
+        broker.process.terminate()
+        wait_conditions(site.api, {("a", "connector_down"), ("b", "connector_down")})
+        receiver.status = 503
+        receiver.wait(lambda: len([request for request in receiver.requests if request.body]) >= 2, "a retry")
+        heartbeats, receiver.status = receiver.heartbeats(), 200
+        receiver.wait(receiver.messages, "a message")
+        broker.start()
+        wait_conditions(site.api, set())
+        assert receiver.heartbeats() == heartbeats
+        receiver.wait_heartbeats(12)
+        failure, recovery = receiver.messages()
+        sender = f"{socket.gethostname()} (perun at {site.url})"
+        assert failure.startswith(f"{sender} is failing\n\nCritical: site/a, site/b: pipeline cannot reach")
+        assert "\nFix: start the broker" in failure
+        assert recovery.startswith(f"{sender} is healthy\n\nResolved: site/a, site/b: pipeline cannot reach")
+        assert {request.path for request in receiver.requests} == {f"/{TOKEN}?chat_id=7", f"/{TOKEN}/ping"}
+        assert site.terminate() == 0
+    assert [line.split(" ", 1)[1] for line in site.lines if "--notify" in line] == [
+        "warning: a request to the URL of --notify failed: HTTP status 503; check the URL and its service",
+        "the URL of --notify works again",
+    ]
+    assert not any(TOKEN in line for line in site.lines)
+
+
+def test_a_site_with_keys_and_tls_is_checked_quietly_and_by_a_viewer(tmp_path, broker, receiver):
+    create_ca(tmp_path)
+    sign(tmp_path, "server", days=90)
+    keys = [{"key": key, "name": role, "role": role} for role, key in KEYS.items()]
+    (tmp_path / "keys.json").write_text(json.dumps({"keys": keys}))
+    tls = ["--tls-cert", "server.crt", "--tls-key", "server.key", "--tls-ca-cert", "ca.crt"]
+    with RunProcess(tmp_path, "site", "--api-keys", "keys.json", *tls, env=receiver.fast_env()) as site:
+        client = ["--server", f"https://127.0.0.1:{site.port}", "--api-key", KEYS["viewer"], "--tls-ca-cert", "ca.crt"]
+        client += ["--tls-client-cert", "client.crt", "--tls-client-key", "client.key"]
+        before = (tmp_path / "site/.perun/audit.log").read_text(), len(site.lines)
+        receiver.wait_heartbeats(3)
+        os.kill(site.children()["perun-notify"], signal.SIGSTOP)
+        argv = [binary(), "doctor", "--watch", *client]
+        watcher = Process("doctor", argv, tmp_path, env=receiver.fast_env("perun"), cwd=tmp_path).start()
+        with contextlib.ExitStack() as stack:
+            stack.callback(watcher.stop)
+            receiver.wait_heartbeats(3)
+            assert receiver.messages() == []
+            assert before == ((tmp_path / "site/.perun/audit.log").read_text(), len(site.lines))
+            site.kill()
+            assert "\n\nCritical: the health of the cluster cannot be checked\nCause: " in receiver.next_message()
+            assert watcher.terminate() == 0 and len(watcher.lines) == 1
+
+
+def test_a_joined_machine_reports_the_loss_and_the_return_of_the_quorum(tmp_path, broker, receiver):
+    def wait_leader(exists):
+        wait_until(lambda: (site.api.get("members").json["leader_id"] is not None) == exists, 60, "the leader")
+
+    with GrownSite(tmp_path) as site:
+        site.start_first()
+        site.shell(site.invite)
+        site.start_joined(2, **receiver.fast_env())
+        site.start_joined(3)
+        site.kill(1, 3)
+        wait_leader(False)
+        assert "Critical: the cluster has no leader" in receiver.next_message()
+        site.start_first()
+        wait_leader(True)
+        wait_until(lambda: "worker is unreachable" in site.shell("perun doctor || true"), 60, "the loss of machine 3")
+        wait_conditions(site.api, set())
+        message = receiver.next_message()
+        assert " is degraded\n" in message and "Resolved: the cluster has no leader" in message
+        assert "Still a warning: 3: coordinator is not responding" in message
+        receiver.wait_heartbeats(1)
+
+
+def test_a_test_message_hides_restricted_details_from_an_admin_key(tmp_path, broker, receiver):
+    payload = "a-private-payload"
+    (tmp_path / "site/hook.vpl").write_text('stream Hook = In.from(plant, topic: "in/hook").to(hook)')
+    (tmp_path / "url").write_text(receiver.urls["PERUN_NOTIFY"] + "\n")
+    with Webhook(lambda request: (400, {}, request.body.decode())) as sink:
+        write_connector(tmp_path, "hook", "http", url=sink.url)
+        with RunProcess(tmp_path, "site", "--api-key", KEYS["admin"]) as site:
+
+            def doctor(*argv, **variables):
+                client = ["--server", site.url, "--api-key", KEYS["admin"]]
+                return perun(None, "doctor", *client, *argv, variables=receiver.env | variables)
+
+            assert doctor().returncode == 0 and receiver.requests == []
+            assert doctor("--notify", f"file:{tmp_path}/url", "--heartbeat", "env:PERUN_HEARTBEAT").returncode == 0
+            assert [text.split(") ")[1] for text in receiver.messages()] == ["is healthy"]
+            assert receiver.heartbeats() == 1
+            untrusted = doctor("--notify", "env:PERUN_NOTIFY", SSL_CERT_FILE="/dev/null")
+            assert untrusted.returncode == 1 and "certificate" in untrusted.stderr and len(receiver.requests) == 2
+            device = new_client("device")
+            device.connect("127.0.0.1", broker.port)
+            device.publish("in/hook", json.dumps({"note": payload}), 1)
+            wait_until(lambda: payload in doctor().stdout, 60, "the sink's response")
+            assert doctor("--notify", "env:PERUN_NOTIFY").returncode == 1
+            assert "site/hook" in receiver.messages()[1] and payload not in receiver.messages()[1]
+
+
+def test_a_receiver_that_never_responds_does_not_delay_the_stop(tmp_path, broker):
+    released = threading.Event()
+    with Webhook(lambda request: released.wait() and 200) as silent:
+        env = fast_waits("perun-notify", tmp_path)
+        with RunProcess(tmp_path, "site", "--heartbeat", silent.url, "--notify", "", env=env) as site:
+            wait_until(lambda: silent.requests, 60, "the heartbeat")
+            assert site.terminate() == 0 and not any("--heartbeat" in line for line in site.lines)
+        released.set()
+
+
+@pytest.mark.parametrize("command", [("run", "-c", "stream Beat = timer(1h)"), ("doctor", "--watch")])
+@pytest.mark.parametrize("flag", ["--notify", "--heartbeat"])
+def test_an_unusable_url_is_a_usage_error(tmp_path, command, flag):
+    (tmp_path / "empty").touch()
+    state = ["--state-dir", str(tmp_path / "state"), "--port", str(free_port(2))] if command[0] == "run" else []
+    for value, error in {
+        f"chat.example/{TOKEN}": f"the URL of {flag} must begin with http:// or https://",
+        f"https://chat.example:0/{TOKEN}": f"the URL of {flag} must have a port",
+        "env:INVALID": f"the URL of {flag} must begin with",
+        "env:UNSET": f"{flag} names the environment variable UNSET, which is not set",
+        f"env:https://chat.example/{TOKEN}": "which is not set",
+        f"file:https://chat.example/{TOKEN}": f"{flag} cannot use the file",
+        f"file:{tmp_path}/missing": f"{flag} cannot use the file {tmp_path}/missing",
+        f"file:{tmp_path}/empty": "it is empty",
+    }.items():
+        done = perun(None, *command, *state, flag, value, variables={"INVALID": TOKEN})
+        assert done.returncode == 2 and error in done.stderr and TOKEN not in done.stdout + done.stderr, done
+    assert not (tmp_path / "state").exists()

@@ -1,0 +1,292 @@
+/* Plays faults to the notices, with a check every 10 s. The trace has the second and the outline of each message. */
+#include "cli/monitor/notices.h"
+
+#include "tests/unit/test.h"
+
+#define START_MS 1000u
+#define HOUR_S 3600u
+#define DAY_S (24 * HOUR_S)
+#define NEVER (100 * DAY_S)
+
+struct fault { /* Is present from `from_s` until just before `to_s`. Its kind is also its problem. */
+    const char *kind, *subject;
+    unsigned from_s, to_s;
+    bool is_critical;
+    enum notice_class class;
+    uint64_t count;
+};
+#define CRITICAL(k, s, from, to) \
+    { \
+        .kind = k, .subject = s, .from_s = from, .to_s = to, .is_critical = true \
+    }
+#define WARNING(k, s, from, to) \
+    { \
+        .kind = k, .subject = s, .from_s = from, .to_s = to \
+    }
+#define ONCE(c, k, from, to, n) \
+    { \
+        .kind = k, .subject = "a", .from_s = from, .to_s = to, .class = c, .count = n \
+    }
+
+struct play {
+    struct fault faults[100];
+    unsigned down_from_s, down_to_s; /* The receiver fails. */
+    unsigned blind_from_s, blind_to_s; /* The checks see no fault of `blind_subject`, or fail if it is NULL. */
+    const char *blind_subject;
+    struct text_builder trace, heartbeats, last;
+    unsigned attempts;
+};
+
+static void play_free(struct play *play)
+{
+    text_builder_free(&play->trace);
+    text_builder_free(&play->heartbeats);
+    text_builder_free(&play->last);
+}
+
+static void check_once(struct play *play, struct notices *notices, unsigned s)
+{
+    OWNED(map) unexamined = {0};
+    char cause[32];
+    uint64_t now_ms = START_MS + s * UINT64_C(1000);
+    bool is_blind = s >= play->blind_from_s && s < play->blind_to_s, has_failed = is_blind && !play->blind_subject;
+    snprintf(cause, sizeof cause, "for %u s", s);
+    if (is_blind && !has_failed) map_put_cstr(&unexamined, play->blind_subject, play);
+    if (has_failed)
+        notices_observe(notices, &(struct observation){"blind", "", NOTICE_FAULT, true, "blind", "", "", 0}, now_ms);
+    for (const struct fault *f = play->faults; f->kind != NULL && !has_failed; f++)
+        if (s >= f->from_s && s < f->to_s && map_get_cstr(&unexamined, f->subject) == NULL)
+            notices_observe(notices,
+                            &(struct observation){f->kind, f->subject, f->class, f->is_critical, f->kind, cause,
+                                                  "repair it", f->count},
+                            now_ms);
+    notices_end_check(notices, !has_failed, &unexamined, now_ms);
+}
+
+static void append_outline(struct text_builder *out, unsigned s, struct text message)
+{
+    text_append_format(out, "[%u]", s);
+    for (struct text line; message.length > 0;) {
+        (void)text_cut(message, '\n', &line, &message);
+        if (line.length > 0 && !text_starts_with(line, "Cause") && !text_starts_with(line, "Fix"))
+            text_append_format(out, " %.*s.", TEXT_ARGS(line));
+    }
+    text_append_char(out, '\n');
+}
+
+static const char *run(struct play *play, unsigned seconds)
+{
+    OWNED(notices) notices = {0};
+    for (unsigned s = 0; s <= seconds; s += NOTICES_CHECK_MS / 1000) {
+        check_once(play, &notices, s);
+        if (notices_is_due(&notices)) {
+            bool is_delivered = s < play->down_from_s || s >= play->down_to_s;
+            text_builder_clear(&play->last);
+            notices_begin_delivery(&notices, "m", &play->last);
+            notices_end_delivery(&notices, is_delivered, notices.check_ms);
+            play->attempts++;
+            if (is_delivered) append_outline(&play->trace, s, text_builder_view(&play->last));
+        }
+        if (notices_take_heartbeat(&notices)) text_append_format(&play->heartbeats, "%u ", s);
+    }
+    return text_builder_cstr(&play->trace);
+}
+
+TEST(findings_shorter_than_a_minute_send_nothing)
+{
+    OWNED(play) play = {
+        .faults = {CRITICAL("down", "a", 20, 80), CRITICAL("down", "a", 120, 180), WARNING("slow", "b", 70, 130)}};
+    CHECK_STR(run(&play, 240), "");
+    CHECK_STR(play.heartbeats.data, "0 60 120 180 240 ");
+}
+
+TEST(a_fault_gives_one_message_and_one_recovery_although_its_text_changes)
+{
+    OWNED(play) play = {.faults = {CRITICAL("down", "a", 100, 700)}};
+    CHECK_STR(run(&play, 200), "[160] m is failing. Critical: a: down.\n");
+    CHECK_STR(play.last.data, "m is failing\n\nCritical: a: down\nCause: for 160 s\nFix: repair it");
+    play_free(&play);
+    CHECK_STR(run(&play, 800), "[160] m is failing. Critical: a: down.\n[720] m is healthy. Resolved: a: down.\n");
+    CHECK_STR(play.heartbeats.data, "0 60 120 720 780 ");
+}
+
+TEST(findings_that_begin_and_end_in_turn_share_their_messages)
+{
+    OWNED(play) play = {.faults = {WARNING("lost", "w", 0, 600), CRITICAL("down", "a", 20, 620),
+                                   CRITICAL("down", "b", 50, 700), WARNING("blip", "b", 50, 70),
+                                   WARNING("behind", "b", 700, 740)}};
+    CHECK_STR(run(&play, HOUR_S), "[60] m is failing. Critical: a, b: down. Warning: w: lost. Warning: b: blip.\n"
+                                  "[760] m is healthy. Resolved: w: lost. Resolved: a, b: down. Resolved: b: blip.\n");
+}
+
+TEST(an_older_fault_does_not_delay_a_recovery)
+{
+    OWNED(play) play = {.faults = {WARNING("old", "c", 0, NEVER), CRITICAL("down", "a", 400, 900)}};
+    CHECK_STR(run(&play, HOUR_S), "[60] m is degraded. Warning: c: old.\n"
+                                  "[460] m is failing. Critical: a: down. Still a warning: c: old.\n"
+                                  "[920] m is degraded. Resolved: a: down. Still a warning: c: old.\n");
+}
+
+TEST(a_partial_recovery_waits_five_minutes_for_the_rest)
+{
+    OWNED(play) play = {.faults = {CRITICAL("down", "a", 0, 600), CRITICAL("down", "b", 0, NEVER)}};
+    CHECK_STR(run(&play, HOUR_S), "[60] m is failing. Critical: a, b: down.\n"
+                                  "[890] m is failing. Resolved: a: down. Still critical: b: down.\n");
+}
+
+TEST(only_a_new_critical_finding_does_not_wait_five_minutes)
+{
+    OWNED(play) play = {
+        .faults = {WARNING("slow", "a", 0, NEVER), CRITICAL("down", "b", 70, NEVER), WARNING("low", "c", 140, NEVER)}};
+    CHECK_STR(run(&play, HOUR_S),
+              "[60] m is degraded. Warning: a: slow.\n"
+              "[130] m is failing. Critical: b: down. Still a warning: a: slow.\n"
+              "[430] m is failing. Warning: c: low. Still critical: b: down. Still a warning: a: slow.\n");
+}
+
+TEST(flapping_at_any_pace_gives_at_most_one_message_in_five_minutes)
+{
+    for (unsigned down_s = 20; down_s <= 400; down_s += 10) {
+        for (unsigned up_s = 10; up_s <= 400; up_s += 10) {
+            OWNED(play) play = {0};
+            unsigned period_s = down_s + up_s, count = 0, previous_s = 0, s;
+            for (unsigned i = 0; i < 12; i++)
+                play.faults[i] = (struct fault)CRITICAL("down", "a", i * period_s, i * period_s + down_s);
+            for (const char *at = run(&play, 12 * period_s + 600); sscanf(at, "[%u]", &s) == 1;
+                 at = strchr(at, '\n') + 1) {
+                CHECK(count++ == 0 || s >= previous_s + 300);
+                previous_s = s;
+            }
+            CHECK_INT(count > 0, down_s > 60 || up_s < 30);
+            CHECK(count == 0 || text_starts_with(text_builder_view(&play.last), "m is healthy"));
+        }
+    }
+}
+
+TEST(a_fault_that_returns_before_its_end_is_sent_is_no_news)
+{
+    OWNED(play) play = {.faults = {CRITICAL("down", "a", 0, 100), CRITICAL("down", "a", 200, NEVER)}};
+    CHECK_STR(run(&play, HOUR_S), "[60] m is failing. Critical: a: down.\n");
+}
+
+TEST(a_critical_finding_is_new_again_after_an_hour)
+{
+    OWNED(play) play = {.faults = {CRITICAL("down", "a", 0, 100), WARNING("low", "c", 4000, NEVER),
+                                   CRITICAL("down", "a", 4100, NEVER)}};
+    CHECK(strstr(run(&play, 4500), "[4060] m is degraded. Warning: c: low.\n[4160] m is failing.") != NULL);
+}
+
+TEST(faults_repeat_daily_and_losses_and_settings_do_not)
+{
+    OWNED(play) play = {.faults = {WARNING("low", "c", 0, 2 * DAY_S), ONCE(NOTICE_LOSS, "lost", 0, 3 * DAY_S, 1),
+                                   ONCE(NOTICE_SETTING, "open", 0, 4 * DAY_S, 0)}};
+    CHECK_STR(run(&play, 5 * DAY_S),
+              "[60] m is degraded. Warning: c: low. Warning: a: lost. Warning: a: open.\n"
+              "[86460] m is degraded. Still a warning: c: low. 2 more findings; for the full list, run: perun doctor.\n"
+              "[172820] m is degraded. Resolved: c: low. 2 more findings; for the full list, run: perun doctor.\n");
+}
+
+TEST(a_loss_is_sent_again_if_it_has_grown_or_was_acknowledged)
+{
+    OWNED(play) play = {.faults = {ONCE(NOTICE_LOSS, "lost", 0, 900, 1), ONCE(NOTICE_LOSS, "lost", 1000, 2000, 1),
+                                   ONCE(NOTICE_LOSS, "lost", 2000, NEVER, 2), ONCE(NOTICE_SETTING, "open", 0, 500, 0),
+                                   ONCE(NOTICE_SETTING, "open", 1200, 1500, 0)}};
+    CHECK_STR(run(&play, 3 * DAY_S), "[60] m is degraded. Warning: a: lost. Warning: a: open.\n"
+                                     "[1060] m is degraded. Warning: a: lost.\n"
+                                     "[87460] m is degraded. Still a warning: a: lost.\n");
+}
+
+TEST(a_check_that_cannot_run_is_critical_and_ends_no_finding)
+{
+    OWNED(play) play = {.faults = {WARNING("low", "c", 0, 500)}, .blind_from_s = 400, .blind_to_s = 2000};
+    CHECK_STR(run(&play, HOUR_S), "[60] m is degraded. Warning: c: low.\n"
+                                  "[460] m is failing. Critical: blind. Still a warning: c: low.\n"
+                                  "[2020] m is healthy. Resolved: c: low. Resolved: blind.\n");
+}
+
+TEST(an_unexamined_node_keeps_only_its_own_findings)
+{
+    OWNED(play) play = {.faults = {WARNING("low", "c", 0, 500), WARNING("low", "d", 0, 500)},
+                        .blind_from_s = 400,
+                        .blind_to_s = 2000,
+                        .blind_subject = "c"};
+    CHECK_STR(run(&play, HOUR_S), "[60] m is degraded. Warning: c, d: low.\n"
+                                  "[790] m is degraded. Resolved: d: low. Still a warning: c: low.\n"
+                                  "[2020] m is healthy. Resolved: c: low.\n");
+}
+
+TEST(a_warning_that_turns_critical_is_not_resolved)
+{
+    OWNED(play) play = {.faults = {WARNING("low", "c", 0, 500), CRITICAL("full", "c", 500, 1000)}};
+    CHECK_STR(run(&play, HOUR_S), "[60] m is degraded. Warning: c: low.\n"
+                                  "[560] m is failing. Critical: c: full. Still a warning: c: low.\n"
+                                  "[1020] m is healthy. Resolved: c: low. Resolved: c: full.\n");
+}
+
+TEST(a_retry_has_the_current_state_and_the_heartbeat_stops_meanwhile)
+{
+    OWNED(play) play = {.faults = {WARNING("low", "c", 0, 200), WARNING("slow", "a", 500, NEVER)}, .down_to_s = 600};
+    CHECK_STR(run(&play, 700), "[600] m is degraded. Warning: a: slow. Resolved: c: low.\n");
+    CHECK_STR(play.heartbeats.data, "0 60 120 180 240 300 600 660 ");
+    CHECK(play.attempts <= 600 / 20);
+}
+
+TEST(the_heartbeat_resumes_if_an_undelivered_message_is_obsolete)
+{
+    OWNED(play) play = {.faults = {ONCE(NOTICE_SETTING, "open", 0, 500, 0)}, .down_to_s = NEVER};
+    CHECK_STR(run(&play, 600), "");
+    CHECK_STR(play.heartbeats.data, "0 60 120 180 240 300 520 580 ");
+}
+
+TEST(a_process_that_starts_with_a_critical_finding_sends_no_heartbeat)
+{
+    OWNED(play) play = {.faults = {CRITICAL("down", "a", 0, 200)}};
+    (void)run(&play, 300);
+    CHECK_STR(play.heartbeats.data, "220 280 ");
+}
+
+TEST(a_finding_that_appears_during_a_delivery_is_not_taken_as_sent)
+{
+    OWNED(play) play = {.faults = {WARNING("low", "c", 0, NEVER), CRITICAL("down", "a", 70, NEVER)}};
+    OWNED(notices) notices = {0};
+    for (unsigned s = 0; s <= 130; s += 10) {
+        check_once(&play, &notices, s);
+        if (s == 60) notices_begin_delivery(&notices, "m", &play.last);
+        if (s == 70) notices_end_delivery(&notices, true, notices.check_ms);
+        if (s >= 70) CHECK_INT(notices_is_due(&notices), s == 130);
+    }
+}
+
+TEST(a_cause_names_its_subject_if_the_others_have_another)
+{
+    OWNED(notices) notices = {0};
+    OWNED(text_builder) message = {0};
+    notices_observe(&notices, &(struct observation){"down", "a", NOTICE_FAULT, true, "down", "refused", "", 0},
+                    START_MS);
+    notices_observe(&notices, &(struct observation){"down", "b", NOTICE_FAULT, true, "down", "timeout", "", 0},
+                    START_MS);
+    notices_end_check(&notices, true, &(struct map){0}, START_MS);
+    notices_begin_delivery(&notices, "m", &message);
+    CHECK_STR(message.data, "m is failing\n\nCritical: a, b: down\nCause for a: refused");
+}
+
+TEST(a_long_message_is_cut_between_findings_and_keeps_the_critical_ones)
+{
+    OWNED(notices) notices = {0};
+    OWNED(text_builder) detail = {0}, message = {0};
+    for (int i = 0; i < 2000; i++) text_append_cstr(&detail, "€");
+    for (int i = 0; i < 1000; i++) {
+        char kind[16], subject[16];
+        snprintf(kind, sizeof kind, "kind%d", i / 100);
+        snprintf(subject, sizeof subject, "p%d", i % 100);
+        notices_observe(&notices,
+                        &(struct observation){kind, subject, NOTICE_FAULT, i >= 900, kind, detail.data, detail.data, 0},
+                        START_MS);
+    }
+    notices_end_check(&notices, true, &(struct map){0}, START_MS);
+    notices_begin_delivery(&notices, "m", &message);
+    CHECK(message.length <= NOTICES_TEXT_BYTES_MAX && text_is_utf8(text_builder_view(&message)));
+    CHECK(text_starts_with(text_builder_view(&message),
+                           "m is failing\n\nCritical: p0, p1, p2, p3, p4 and 95 more: kind9\n"));
+    CHECK(text_ends_with(text_builder_view(&message), "\n\n700 more findings; for the full list, run: perun doctor"));
+}
