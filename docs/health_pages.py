@@ -38,10 +38,12 @@ def alert_rule(c):
         is_counted = False
     if c.name in ("file_not_applied", "keys_need_attention"):
         labels, subject = "file", "{{ $labels.file }}"
+    has_minor_causes = c.name in ("inputs_ahead", "inputs_rejected", "field_mismatch")  # See condition_is_minor.
+    selector = f'type="{c.name}"' + (',severity="degraded"' if has_minor_causes else "")
     summary = c.problem if len(causes_of(c)) == 1 else f"{c.name}; `perun doctor` shows the cause"
     return f"""\
       - alert: {c.alert}
-        expr: max by ({labels}) (perun_cluster_condition{{type="{c.name}"}}) > 0
+        expr: max by ({labels}) (perun_cluster_condition{{{selector}}}) > 0
         for: {0 if is_counted else 10 if is_failing else 60}s
         labels: {{ severity: {"critical" if is_failing else "warning"} }}
         annotations:

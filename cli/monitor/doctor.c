@@ -35,7 +35,7 @@ static struct finding *record_finding(struct doctor *d, const struct finding_tex
                                       const char *cause)
 {
     OWNED(text_builder) key = {0};
-    text_append_format(&key, "%s %s", text->problem, cause == NULL ? "" : cause);
+    text_append_format(&key, "%d %s %s", (int)text->level, text->problem, cause == NULL ? "" : cause);
     struct finding *finding = map_get(&d->findings, text_builder_view(&key));
     if (finding == NULL) {
         finding = mem_zalloc(sizeof *finding);

@@ -1,6 +1,10 @@
 /* The table of health conditions. */
 #include "common/model/condition.h"
 
+/* Invalid inputs need action once this many have arrived over a longer time than this. */
+#define INVALID_INPUTS_MIN 10u
+#define INVALID_INPUTS_SPAN_MS 60000u
+
 static const struct row {
     enum condition_type condition; /* The row that supplies the name, the severity, the alert and the impact. */
     struct condition_def def;
@@ -35,6 +39,14 @@ enum condition_type condition_find(const char *key)
 bool condition_is_named(enum condition_type type, const char *name)
 {
     return name == NULL || strcmp(condition_def(type).name, name) == 0 || strcmp(rows[type].def.key, name) == 0;
+}
+
+bool condition_is_minor(enum condition_type type, uint64_t count, uint64_t span_ms, const char *fix)
+{
+    /* A report of rejected inputs has its own fix only if they were lost at a limit. */
+    bool is_invalid = (type == CONDITION_INPUTS_REJECTED && fix == NULL) || type == CONDITION_INPUTS_LATE ||
+                      type == CONDITION_INPUTS_AHEAD || type == CONDITION_INPUTS_MISTYPED;
+    return is_invalid && (count < INVALID_INPUTS_MIN || span_ms <= INVALID_INPUTS_SPAN_MS);
 }
 
 const char *severity_name(enum severity severity)

@@ -62,6 +62,9 @@ struct condition_report {
 enum condition_type condition_find(const char *key); /* Returns CONDITION_TYPES for NULL or an unknown key. */
 /* True if `name` is NULL, or is the row's name or key. */
 bool condition_is_named(enum condition_type type, const char *name);
+/* True if the occurrences are invalid inputs that need no action yet, so that their severity is SEVERITY_INFO.
+ * `span_ms` is the time from the first to the last one. `fix` is that of the report, and may be NULL. */
+bool condition_is_minor(enum condition_type type, uint64_t count, uint64_t span_ms, const char *fix);
 const char *severity_name(enum severity severity); /* "info", "degraded" or "failing". */
 const char *severity_health(enum severity worst); /* "healthy", "degraded" or "failing". */
 /* Appends the fix from the table with its placeholders expanded. */

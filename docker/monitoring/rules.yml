@@ -175,7 +175,7 @@ groups:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: watermark_stalled; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perunwatermarkstalled
       - alert: PerunInputsAhead
-        expr: max by (group, pipeline) (perun_cluster_condition{type="inputs_ahead"}) > 0
+        expr: max by (group, pipeline) (perun_cluster_condition{type="inputs_ahead",severity="degraded"}) > 0
         for: 0s
         labels: { severity: warning }
         annotations:
@@ -189,7 +189,7 @@ groups:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a sink rejected outputs."
           runbook: docs/operations/runbooks.md#perunoutputsrejected
       - alert: PerunDeadLetters
-        expr: max by (group, pipeline) (perun_cluster_condition{type="inputs_rejected"}) > 0
+        expr: max by (group, pipeline) (perun_cluster_condition{type="inputs_rejected",severity="degraded"}) > 0
         for: 0s
         labels: { severity: warning }
         annotations:
@@ -203,7 +203,7 @@ groups:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a stream has records that match a source but none of its shards."
           runbook: docs/operations/runbooks.md#perunshardmissing
       - alert: PerunFieldMismatch
-        expr: max by (group, pipeline) (perun_cluster_condition{type="field_mismatch"}) > 0
+        expr: max by (group, pipeline) (perun_cluster_condition{type="field_mismatch",severity="degraded"}) > 0
         for: 0s
         labels: { severity: warning }
         annotations:

@@ -125,23 +125,25 @@ static void collect_problems(struct api *api)
 }
 
 /* `subject` has the labels of a pipeline, a connector or a file. */
-static void export_condition(struct api *api, enum condition_type type, const struct text_builder *subject)
+static void export_condition(struct api *api, enum condition_type type, enum severity severity,
+                             const struct text_builder *subject)
 {
     OWNED(text_builder) labels = {0};
     metric_labels(&labels, "type", condition_def(type).name);
-    metric_labels(&labels, "severity", severity_name(condition_def(type).severity));
+    metric_labels(&labels, "severity", severity_name(severity));
     text_append_format(&labels, ",%s", subject->data);
     metric_set(metrics_gauge(api->metrics, NAME("condition"), "1 for each health condition of a pipeline or connector",
                              text_builder_cstr(&labels)),
                1);
 }
 
-static void export_pipeline_condition(struct api *api, enum condition_type type, const struct instance *instance)
+static void export_pipeline_condition(struct api *api, enum condition_type type, enum severity severity,
+                                      const struct instance *instance)
 {
     OWNED(text_builder) subject = {0};
     metric_labels(&subject, "group", instance->group->name);
     metric_labels(&subject, "pipeline", instance->name);
-    export_condition(api, type, &subject);
+    export_condition(api, type, severity, &subject);
 }
 
 static void export_connector_conditions(struct api *api)
@@ -151,7 +153,7 @@ static void export_connector_conditions(struct api *api)
         OWNED(text_builder) name = {0}, subject = {0};
         text_append(&name, health.items[i].connector);
         metric_labels(&subject, "connector", text_builder_cstr(&name));
-        export_condition(api, health.items[i].type, &subject);
+        export_condition(api, health.items[i].type, condition_def(health.items[i].type).severity, &subject);
     }
 }
 
@@ -161,7 +163,7 @@ static void export_file_conditions(struct api *api)
     for (uint32_t i = 0; i < files.count && i < CONDITION_SERIES_MAX; i++) {
         OWNED(text_builder) subject = {0};
         metric_labels(&subject, "file", files.items[i].file);
-        export_condition(api, files.items[i].type, &subject);
+        export_condition(api, files.items[i].type, condition_def(files.items[i].type).severity, &subject);
     }
 }
 
@@ -177,7 +179,7 @@ static void collect_health(struct api *api)
         pipelines[health.worst]++;
         for (enum condition_type type = 0; type < CONDITION_TYPES; type++)
             if (health.conditions[type].is_present && series[type]++ < CONDITION_SERIES_MAX)
-                export_pipeline_condition(api, type, entry->value);
+                export_pipeline_condition(api, type, health_severity(type, &health.conditions[type]), entry->value);
     }
     export_connector_conditions(api);
     export_file_conditions(api);

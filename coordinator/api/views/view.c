@@ -124,7 +124,7 @@ static void put_condition(struct json_writer *w, enum condition_type type, const
         text_append_cstr(&fix, def.fix);
     else
         condition_append_fix(&fix, type, instance->group->name, instance->name);
-    json_field_cstr(w, "severity", severity_name(def.severity));
+    json_field_cstr(w, "severity", severity_name(health_severity(type, condition)));
     json_field_time(w, "since", condition->since_ms);
     json_field_u64(w, "count", condition->count);
     field_or_null(w, "unit", def.unit);
@@ -188,7 +188,7 @@ enum severity view_file_conditions(struct json_writer *w, const struct api *api)
         json_field_cstr(w, "group", NULL);
         json_field_cstr(w, "pipeline", NULL);
         json_field_cstr(w, "file", c->file);
-        put_condition(w, c->type, &(struct health_condition){true, c->since_ms, 0, c->cause, c->fix}, NULL);
+        put_condition(w, c->type, &(struct health_condition){true, c->since_ms, 0, c->cause, c->fix, false}, NULL);
         json_end_object(w);
     }
     return worst;

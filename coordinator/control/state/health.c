@@ -91,7 +91,9 @@ static struct connector_condition *connector_condition_of(struct connector_healt
     (void)text_cut(name, ' ', &word, &name);
     health->items = mem_realloc_array(health->items, health->count + 1, sizeof *health->items);
     health->items[health->count] = (struct connector_condition){
-        .type = record->type, .connector = name, .condition = {true, record->since_ms, 0, record->cause, record->fix}};
+        .type = record->type,
+        .connector = name,
+        .condition = {.is_present = true, .since_ms = record->since_ms, .cause = record->cause, .fix = record->fix}};
     return &health->items[health->count++];
 }
 
@@ -229,10 +231,12 @@ static void add_feed(struct instance_health *health, const struct control *c, co
     health_of_instance(c, carrier, wall_ms, &feed);
     for (enum condition_type type = 0; type < CONDITION_TYPES; type++) {
         if (!feed.conditions[type].is_present) continue;
-        if (health->conditions[type].is_present)
+        if (health->conditions[type].is_present) {
             health->conditions[type].count += feed.conditions[type].count;
-        else
+            health->conditions[type].is_minor &= feed.conditions[type].is_minor;
+        } else {
             health->conditions[type] = feed.conditions[type];
+        }
     }
 }
 
@@ -279,6 +283,11 @@ static void add_blocked_standby(struct instance_health *health, const struct ins
         add(health, CONDITION_STANDBY_BLOCKED, obstacle->reported_ms, obstacle->cause);
 }
 
+enum severity health_severity(enum condition_type type, const struct health_condition *condition)
+{
+    return condition->is_minor ? SEVERITY_INFO : condition_def(type).severity;
+}
+
 void health_of_instance(const struct control *c, const struct instance *instance, uint64_t wall_ms,
                         struct instance_health *out)
 {
@@ -286,8 +295,15 @@ void health_of_instance(const struct control *c, const struct instance *instance
     uint64_t epoch = running_epoch(instance);
     for (uint32_t i = 0; i < instance->conditions.count; i++) {
         const struct condition_record *record = &instance->conditions.items[i];
-        out->conditions[record->type] = (struct health_condition){
-            health_is_present(record, epoch, wall_ms), record->since_ms, record->count, record->cause, record->fix};
+        /* A worker reports a recurring condition again only after a further occurrence. */
+        uint64_t span_ms = record->reported_ms > record->since_ms ? record->reported_ms - record->since_ms : 0;
+        bool is_minor = condition_is_minor(record->type, record->count, span_ms, record->fix);
+        out->conditions[record->type] = (struct health_condition){health_is_present(record, epoch, wall_ms),
+                                                                  record->since_ms,
+                                                                  record->count,
+                                                                  record->cause,
+                                                                  record->fix,
+                                                                  is_minor};
     }
     if (instance->deletion == DELETION_STARTED) add(out, CONDITION_DELETING, instance->group->updated_at_ms, NULL);
     keep_vanished_field(out, instance);
@@ -313,6 +329,6 @@ void health_of_instance(const struct control *c, const struct instance *instance
     add_blocked_standby(out, instance);
     for (size_t i = 0; i < ARRAY_COUNT(broker_types); i++) out->conditions[broker_types[i]].is_present = false;
     for (enum condition_type type = 0; type < CONDITION_TYPES; type++)
-        if (out->conditions[type].is_present && condition_def(type).severity > out->worst)
-            out->worst = condition_def(type).severity;
+        if (out->conditions[type].is_present && health_severity(type, &out->conditions[type]) > out->worst)
+            out->worst = health_severity(type, &out->conditions[type]);
 }

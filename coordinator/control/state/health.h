@@ -10,6 +10,7 @@ struct health_condition { /* The strings are valid until the next apply. */
     uint64_t count; /* Unacknowledged occurrences, or 0 for an ongoing condition. */
     const char *cause; /* May be NULL. */
     const char *fix; /* NULL selects the fix in conditions.def. */
+    bool is_minor; /* See condition_is_minor. */
 };
 
 struct instance_health {
@@ -38,6 +39,7 @@ void connector_health_free(struct connector_health *health);
 
 void health_of_instance(const struct control *c, const struct instance *instance, uint64_t wall_ms,
                         struct instance_health *out);
+enum severity health_severity(enum condition_type type, const struct health_condition *condition);
 /* Returns the reason why the instance is not running, or NULL if it is running or the reason is unknown. */
 const char *health_placement_reason(const struct instance *instance);
 /* True if `name` is NULL, or is the name of the instance or of its pipeline. */

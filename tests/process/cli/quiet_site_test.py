@@ -77,7 +77,8 @@ def check_warnings_are_printed_once(site, folder, device):
         (folder / "beat.vpl").write_text(f"stream Other{saves} = timer(2h)\n" * (saves - 1) + WARNED)
         wait_until(lambda: count("pipeline beat: ") == saves, 60, "the edit")
     wait_until(lambda: has_rejected(25), 60, "rejections for longer than the log's rate limit", every=0.5)
-    assert (count("W023"), count("input rejected"), count("type=inputs_rejected")) == (1, 1, 1)
+    site.wait_line("input rejected")
+    assert (count("W023"), count("input rejected"), count("is not verified")) == (1, 1, 1)
     (folder / "beat.vpl").write_text("stream Beat = timer(1h)\n")
     wait_until(lambda: count("pipeline beat: ") == 3, 60, "the edit")
 

@@ -28,6 +28,7 @@ ROWS = {name: (name, problem) for name, *_, problem in CONDITIONS} | {
     key: (condition.lower(), problem)
     for key, condition, _, problem in re.findall(rf"^CAUSE\(\w+,{TEXT}, (\w+), \w+,{TEXT},{TEXT}", TABLE, re.M)
 }
+INVALID_INPUTS = {"inputs_rejected", "inputs_late", "inputs_ahead", "inputs_mistyped"}  # A few are information.
 LEVELS = {"FAILING": "critical", "DEGRADED": "warning", "INFO": "info"}
 FROM, TO = 'stream S = E.from(mq, topic: "@/in")', '.to(mq, topic: "@/out")'
 TIMED = 'stream S = E.from(mq, topic: "@/in", time: ts).window(1s).aggregate(n: count())' + TO
@@ -124,16 +125,16 @@ class Rule(contextlib.ExitStack):
     def wait_in_sync(self):
         self.wait(lambda p: p["status"] == "Running" and p["standby"]["in_sync"], "a standby")
 
-    def expect(self, kind, cause="", count=None, **options):
+    def expect(self, kind, cause="", count=None, severity=None, **options):
+        name, problem = ROWS[kind]
+        severity = severity or ("INFO" if kind in INVALID_INPUTS else SEVERITIES[name])
+
         def matches(c):
-            return (
-                (c["type"], c["problem"]) == ROWS[kind] and cause in (c["cause"] or "") and count in (None, c["count"])
-            )
+            is_same = (c["type"], c["problem"], c["severity"]) == (name, problem, severity.lower())
+            return is_same and cause in (c["cause"] or "") and count in (None, c["count"])
 
         health = self.wait(lambda p: any(map(matches, p["conditions"])), kind, **options)["health"]
         print(f"{self.name}: {kind} {time.monotonic() - self.started:.1f} s after the deployment")
-        name, problem = ROWS[kind]
-        severity = SEVERITIES[name]
         assert severity == "INFO" or health in (severity.lower(), "failing")
         labels = f'type="{name}",severity="{severity.lower()}",group="{self.name}",pipeline="{self.instance}"'
         series = f"perun_cluster_condition{{{labels}}} 1"
@@ -206,11 +207,34 @@ def invalid(rule):
     rule.deploy(FROM + TO)
     rule.publish("{", "{", "{")
     rule.expect("inputs_rejected", "malformed_json on topic invalid/in", 3)
+    rule.expect("no_input")  # It takes as long to appear as unusable inputs.
+    rule.assert_never_unhealthy()
+    rule.publish(*["{"] * 7)
     rule.expect("inputs_unusable")
     assert rule.cluster.api().post(f"{rule.path}/acknowledge?type=inputs_unusable").status == 400
     assert rule.cluster.api().post(f"{rule.path}/acknowledge?pipeline=other").status == 404
     rule.publish({})
     rule.expect_cleared("inputs_rejected", "inputs_unusable")
+
+
+@scenario
+def lasting_invalid(rule):
+    rule.deploy(FROM + TO)
+    rule.publish(*["{", {}] * 20)
+    rule.expect("inputs_rejected")
+    rule.assert_never_unhealthy()
+    rule.expect("inputs_rejected", severity="DEGRADED", meanwhile=lambda: rule.publish("{", {}), timeout_s=180)
+    rule.wait(lambda _: rule.has_logged("type=inputs_rejected"), "the warning", lambda: rule.publish("{", {}))
+
+
+@scenario
+def rejected_at_a_limit(rule):
+    """Invalid inputs before and after the loss do not hide it."""
+    rule.deploy(FROM + TO)
+    rule.publish("{", {f"f{i}": i for i in range(1100)})
+    rule.expect("inputs_rejected", "too_large", 2, severity="DEGRADED")
+    rule.publish("{")
+    rule.expect("inputs_rejected", "too_large", 3, severity="DEGRADED")
 
 
 @scenario

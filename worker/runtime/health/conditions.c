@@ -80,6 +80,9 @@ static bool is_recurring(struct condition *condition, uint64_t attempts)
     bool is_related = condition->count > 0 && condition->streak <= GAP_CHECKS_MAX;
     if (!condition->is_active) condition->hold = SUSTAINED_CHECKS;
     if (is_related && 2 * condition->streak > condition->hold) condition->hold = 2 * condition->streak;
+    condition->active_count = (condition->is_active ? condition->active_count : 0) + condition->new_count;
+    condition->active_ms =
+        condition->is_active ? condition->active_ms + (condition->streak + 1) * (uint64_t)CHECK_MS : 0;
     condition->streak = 0;
     condition->has_recovered = attempts > condition->new_count;
     return true;
@@ -127,6 +130,9 @@ static void log_change(const struct runner *runner, enum condition_type type, st
     if (condition->is_active == condition->is_logged || runner_is_closing(runner)) return;
     /* The coordinator logs a broker outage once for all pipelines. */
     if (condition->is_active && type == CONDITION_SINK_BACKLOG && runner->data->health.reconnect_checks > 0) return;
+    /* Invalid inputs have log events of their own. */
+    if (condition->is_active && condition_is_minor(type, condition->active_count, condition->active_ms, condition->fix))
+        return;
     condition->is_logged = condition->is_active;
     if (condition->is_active) {
         log_raised(runner, type, condition->cause);

@@ -13,6 +13,8 @@ struct runner;
 struct condition {
     char *cause, *fix; /* Owned. May be NULL. */
     uint64_t count, new_count; /* Occurrences before and since the last check. */
+    uint64_t active_count; /* Occurrences since the condition became active. */
+    uint64_t active_ms; /* The time from the first to the last of them. */
     struct drop_readings drops;
     /* Consecutive checks with an observation of an ongoing condition, or without one of a recurring condition. */
     uint32_t streak;

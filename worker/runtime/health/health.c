@@ -40,7 +40,6 @@
 #define LIMITING_SYNC_MS 10u /* A faster sync is not named as the reason for a full window. */
 #define FULL_WINDOW_MS (CHECK_MS / 2) /* Per check. */
 #define INVALID_STREAK 10u
-#define FIRST_INVALID_STREAK 3u /* Before the first valid input. */
 #define IGNORED_TYPE_CHECKS (600000u / CHECK_MS) /* How long a dropped event type is reported. */
 #define WATERMARK_INPUT_CHECKS 3u /* A single out-of-order event does not indicate a stalled watermark. */
 #define STATE_LIMIT_PERCENT 85u /* New keys are rejected at 90%. */
@@ -473,9 +472,8 @@ static void check_usable(struct runner *runner, const struct pipeline_counters *
     const struct pipeline_counters *last = &health->counters;
     uint64_t invalid = now->events_rejected + now->events_failed - last->events_rejected - last->events_failed;
     bool is_usable = now->events_in - last->events_in > invalid;
-    health->has_usable_input |= is_usable;
     health->invalid_streak = is_usable ? 0 : health->invalid_streak + invalid;
-    if (health->invalid_streak >= (health->has_usable_input ? INVALID_STREAK : FIRST_INVALID_STREAK))
+    if (health->invalid_streak >= INVALID_STREAK)
         condition_observe(runner, CONDITION_INPUTS_UNUSABLE, NULL, "the inputs are invalid or exceed a limit");
 }
 
@@ -687,7 +685,6 @@ void health_start(struct runner *runner)
     health->counters = *pipeline_counters(runner->pipeline);
     health->mistyped = pipeline_mistyped(runner->pipeline);
     health->rejected = runner->data->rejected + health->counters.watermark_forced;
-    health->has_usable_input = pipeline_has_state(runner->pipeline);
     for (uint32_t i = 0; i < runner->channels_count; i++) {
         struct channel_data *data = runner->channels[i]->data;
         bool expects_durable = data->session.is_persistent && data->session.filters_count > 0 &&

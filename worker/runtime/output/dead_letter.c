@@ -84,23 +84,34 @@ static void dead_letter_sample(struct runner *runner, const char *reason, struct
     runner->data->last_sample_ms = now_ms;
     runner->data->samples_skipped = 0;
 }
-/* Returns NULL if the usual fix applies. */
-static const char *fix_of_rejection(const char *reason)
+/* Returns NULL unless the input was rejected at a limit. condition_is_minor relies on that. */
+static const char *fix_of_limit(const struct runner *runner, const char *reason)
 {
     if (strcmp(reason, "limit_exceeded") == 0)
         return "correct the publisher, or shorten the value in the rule before it is used, as with substring()";
+    if (strcmp(reason, "too_deep") == 0) return "nest the payload at most 64 levels deep";
+    if (strcmp(reason, "time_ahead") == 0 &&
+        pipeline_memory_bytes(runner->pipeline) * 2 >= pipeline_budget_bytes(runner->pipeline))
+        return "correct the device's clock, or raise state.budget so that events from the future can wait";
     if (strcmp(reason, "too_large") != 0) return NULL;
     return "split the message at the publisher; the fixed limits are 1 MiB, 1,024 fields and 10,000 events, and "
            "some formats have further limits";
 }
+/* A loss at a limit takes precedence over invalid inputs until the condition clears. */
+static void count_rejection(struct runner *runner, struct text topic, const struct pipeline_result *result)
+{
+    struct condition *condition = &runner->data->health.conditions[CONDITION_INPUTS_REJECTED];
+    const char *fix = fix_of_limit(runner, result->reason);
+    if (fix != NULL && condition->fix == NULL) condition->is_observed = false;
+    if (!condition_count(runner, CONDITION_INPUTS_REJECTED, 1)) return;
+    if (fix == NULL && condition->fix != NULL && condition->is_active) return;
+    condition_observe(runner, CONDITION_INPUTS_REJECTED, fix, "%s on topic %.*s%s%s", result->reason, TEXT_ARGS(topic),
+                      result->cause == NULL ? "" : RESTRICTED_DETAIL, result->cause == NULL ? "" : result->cause);
+}
 static void count_input(struct runner *runner, struct text topic, const struct pipeline_result *result)
 {
     if (result->outcome == PIPELINE_REJECTED) {
-        if (condition_count(runner, CONDITION_INPUTS_REJECTED, 1))
-            condition_observe(runner, CONDITION_INPUTS_REJECTED, fix_of_rejection(result->reason),
-                              "%s on topic %.*s%s%s", result->reason, TEXT_ARGS(topic),
-                              result->cause == NULL ? "" : RESTRICTED_DETAIL,
-                              result->cause == NULL ? "" : result->cause);
+        count_rejection(runner, topic, result);
     } else if (condition_count(runner, CONDITION_INPUTS_LATE, 1)) {
         condition_observe(runner, CONDITION_INPUTS_LATE, NULL, "%" PRIu64 " ms late on topic %.*s",
                           pipeline_counters(runner->pipeline)->last_late_by_ms, TEXT_ARGS(topic));

@@ -179,3 +179,41 @@ TEST(a_snapshot_with_a_deleted_condition_loads_without_it)
     bytes_buffer_free(&bytes);
     world_free(&w);
 }
+
+static enum severity worst(struct world *w)
+{
+    struct instance_health health;
+    health_of_instance(w->control, world_instance(w, "p0"), w->wall_ms, &health);
+    return health.worst;
+}
+
+TEST(invalid_inputs_degrade_once_ten_have_arrived_over_more_than_a_minute)
+{
+    static const struct {
+        enum condition_type type;
+        uint64_t count, span_ms;
+        enum severity expected;
+    } cases[] = {
+        {CONDITION_INPUTS_REJECTED, 9, 600000, SEVERITY_INFO},
+        {CONDITION_INPUTS_REJECTED, 1000, 60000, SEVERITY_INFO},
+        {CONDITION_INPUTS_REJECTED, 10, 60001, SEVERITY_DEGRADED},
+        {CONDITION_INPUTS_LATE, 9, 60001, SEVERITY_INFO},
+        {CONDITION_INPUTS_AHEAD, 9, 60001, SEVERITY_INFO},
+        {CONDITION_INPUTS_MISTYPED, 9, 60001, SEVERITY_INFO},
+        {CONDITION_INPUTS_MISTYPED, 10, 60001, SEVERITY_DEGRADED},
+        {CONDITION_EVALUATION_FAILED, 1, 0, SEVERITY_DEGRADED},
+        {CONDITION_STATE_OVERFLOW, 1, 0, SEVERITY_DEGRADED},
+    };
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        struct world w;
+        CHECK(start(&w) && report(&w, cases[i].type, 1, 1, 1) == 0);
+        w.wall_ms += cases[i].span_ms;
+        CHECK_INT(report(&w, cases[i].type, 1, 2, cases[i].count), 0);
+        w.wall_ms += 600000; /* Time without a further occurrence does not count. */
+        CHECK(world_survives_snapshot(&w) && condition(&w, cases[i].type).is_present);
+        CHECK_INT(worst(&w), cases[i].expected);
+        CHECK(acknowledge(&w) == 0 && report(&w, cases[i].type, 1, 3, cases[i].count + 1) == 0);
+        CHECK_INT(worst(&w), cases[i].count == 1 ? SEVERITY_DEGRADED : SEVERITY_INFO);
+        world_free(&w);
+    }
+}
