@@ -20,6 +20,7 @@
 #include "common/base/log.h"
 
 #define SAME_LOSS_MS 10000u /* Both daemons log one loss of state within this time. */
+#define UNSET_CLOCK_MS (30 * UINT64_C(31557600000)) /* An event that is 30 years late has an implausible time. */
 #define STABLE_MS 10000u /* A daemon that exits sooner after its start is restarted with a longer delay. */
 #define RESTART_MS 100u
 #define RESTART_DOUBLINGS_MAX 7u
@@ -52,6 +53,17 @@ static bool is_noise(struct text event, struct text message)
         if (text_is(event, events[i])) return true;
     return find(message, "why=\"waiting for workers") != NULL ||
            find(message, "why=\"waiting for the workers to list") != NULL;
+}
+
+/* True for the effects of an invalid time, which `event_time_invalid` reports with the right fix. The message is
+ * NUL-terminated. */
+static bool repeats_time_problem(struct text event, struct text message)
+{
+    const char *late_by = find(message, " last_late_by_ms=");
+    if (text_is(event, "events_late") && late_by != NULL)
+        return strtoull(strchr(late_by, '=') + 1, NULL, 10) > UNSET_CLOCK_MS;
+    return text_is(event, "dead_letter") &&
+           (find(message, " reason=no_time ") != NULL || find(message, " reason=time_ahead ") != NULL);
 }
 
 /* Opens the file for each line, so that other tools can rotate it. Returns false if it cannot be written. */
@@ -98,6 +110,7 @@ static void append_condensed(struct text_builder *out, struct text message)
 static const char *prefix_of(struct supervisor *supervisor, struct text level, struct text event, struct text message)
 {
     if (is_noise(event, message)) return NULL;
+    if (repeats_time_problem(event, message)) return NULL;
     /* The first pass over the files supplies these secrets, or reports the pipelines that still lack them. */
     if (!supervisor->is_ready && find(message, "was omitted from the backup") != NULL) return NULL;
     if (text_is(event, "condition_cleared") || text_is(event, "state_restored")) return "";
@@ -114,6 +127,20 @@ static const char *prefix_of(struct supervisor *supervisor, struct text level, s
         supervisor->last_loss_ms = now_ms;
     }
     return text_is(level, "warn") ? "warning: " : text_is(level, "error") ? "error: " : NULL;
+}
+
+static void print_or_merge(struct supervisor *supervisor, const char *prefix, const char *message)
+{
+    OWNED(text_builder) line = {0};
+    text_append_format(&line, "%s%s", prefix, message);
+    if (!merged_lines_add(&supervisor->merged, line.data, clock_monotonic_ms())) supervisor_print("%s", line.data);
+}
+
+static void print_merged(struct supervisor *supervisor, uint64_t until_ms)
+{
+    OWNED(text_builder) line = {0};
+    for (; merged_lines_take(&supervisor->merged, until_ms, &line); text_builder_clear(&line))
+        supervisor_print("%s", line.data);
 }
 
 /* A log line has the form `<time> <level> <node> <event> <message>`. Other lines are printed unchanged. */
@@ -134,7 +161,7 @@ static void print_log_line(struct supervisor *supervisor, struct text line)
     } else {
         append_condensed(&condensed, message);
         const char *prefix = prefix_of(supervisor, level, event, text_builder_view(&condensed));
-        if (prefix != NULL) supervisor_print("%s%s", prefix, text_builder_cstr(&condensed));
+        if (prefix != NULL) print_or_merge(supervisor, prefix, text_builder_cstr(&condensed));
     }
 }
 
@@ -238,6 +265,9 @@ void supervisor_wait(struct supervisor *supervisor, int timeout_ms)
     struct pollfd fds[] = {{.fd = supervisor->signal_fd, .events = POLLIN},
                            {.fd = supervisor->log_pipe[0], .events = POLLIN}};
     struct signalfd_siginfo info;
+    uint64_t now_ms = clock_monotonic_ms(), due_ms = merged_lines_due_ms(&supervisor->merged);
+    if (due_ms != UINT64_MAX && (timeout_ms < 0 || due_ms < now_ms + (uint64_t)timeout_ms))
+        timeout_ms = due_ms > now_ms ? (int)(due_ms - now_ms) : 0;
     (void)poll(fds, ARRAY_COUNT(fds), timeout_ms);
     while (read(supervisor->signal_fd, &info, sizeof info) == sizeof info) {
         supervisor->is_ready |= info.ssi_signo == SIGUSR1;
@@ -249,6 +279,7 @@ void supervisor_wait(struct supervisor *supervisor, int timeout_ms)
         if (info.ssi_signo == SIGCHLD) reap_all(supervisor);
     }
     relay_log(supervisor);
+    print_merged(supervisor, clock_monotonic_ms());
 }
 
 void supervisor_report_ready(void)
@@ -270,6 +301,7 @@ static bool take_exit(struct supervisor *supervisor, struct child *child)
     child->pid = 0;
     child->has_exited = false;
     relay_log(supervisor);
+    print_merged(supervisor, UINT64_MAX);
     return true;
 }
 

@@ -4,6 +4,7 @@
 
 #include <sys/types.h>
 
+#include "cli/local/merged_lines.h"
 #include "common/base/directory_watch.h"
 #include "common/base/text.h"
 
@@ -13,6 +14,7 @@ struct supervisor {
     struct text_builder log; /* The beginning of a line that is not complete yet. */
     struct text_builder audit_path; /* Set by the caller. The file for the audit events of the condensed log. */
     uint64_t last_loss_hash, last_loss_ms; /* Of the last `state_lost` message, which both daemons log. */
+    struct merged_lines merged; /* The lines about pipelines that are not printed yet. */
     bool has_printed_wait; /* The terminal reports waiting pipelines, and has not reported their start yet. */
     struct child *children; /* Those that have been started, linked by `next`. */
     bool is_stopping; /* A signal has requested the stop. */

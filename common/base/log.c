@@ -226,6 +226,29 @@ static uint64_t hash_without_quantities(uint64_t hash, struct text key, struct t
     return hash;
 }
 
+/* Reads the next `key=value` pair, and advances *fields. Returns false at the end. */
+static bool next_field(const char **fields, struct text *key, struct text *value)
+{
+    const char *equals = strchr(*fields, '=');
+    if (equals == NULL) return false;
+    size_t quoted = quoted_length(equals + 1);
+    *key = text_trim(text_slice(*fields, (size_t)(equals - *fields)));
+    *value = text_slice(equals + 1, quoted > 0 ? quoted : strcspn(equals + 1, " "));
+    *fields = value->data + value->length;
+    return true;
+}
+
+uint64_t log_problem_hash(const char *fields)
+{
+    static const char *const ignored[] = {"pipeline", "stream", "operator", "line", "payload", NULL};
+    static const char *const names[] = {"connector", "topic", "last_topic", NULL};
+    uint64_t hash = 0;
+    for (struct text key, value; next_field(&fields, &key, &value);)
+        if (!is_one_of(key, ignored))
+            hash = is_one_of(key, names) ? text_hash(hash, value) : hash_without_quantities(hash, key, value);
+    return hash;
+}
+
 /* Ignores counts, times and the fields that show an example. */
 static struct logged_line identify(enum event event, const char *fields)
 {
@@ -233,12 +256,8 @@ static struct logged_line identify(enum event event, const char *fields)
     static const char *const names[] = {"pipeline", "connector", "group", "stream", "line", "table",
                                         "metric",   "peer",      "url",   "path",   NULL};
     struct logged_line line = {.event = event};
-    for (const char *equals; (equals = strchr(fields, '=')) != NULL;) {
-        struct text key = text_trim(text_slice(fields, (size_t)(equals - fields)));
-        size_t quoted = quoted_length(equals + 1);
-        struct text value = text_slice(equals + 1, quoted > 0 ? quoted : strcspn(equals + 1, " "));
+    for (struct text key, value; next_field(&fields, &key, &value);) {
         bool is_name = is_one_of(key, names) || (event == EVENT_TABLE_ROW_REJECTED && text_is(key, "topic"));
-        fields = value.data + value.length;
         if (!is_name && is_one_of(key, examples)) continue;
         if (text_is(key, "pipeline")) line.pipeline = text_hash(0, value);
         line.content = is_name ? text_hash(line.content, value) : hash_without_quantities(line.content, key, value);

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <stdbool.h>
+#include <stdint.h>
 
 #include "common/base/macros.h"
 
@@ -40,6 +41,9 @@ void log_once(enum event event, const char *format, ...) PRINTF_LIKE(2, 3);
 /* Makes log_once log this event again. Call it when the problem has ended. EVENT_COUNT selects all events. `pipeline`
  * is the value of the lines' `pipeline` field, or NULL for lines without that field. */
 void log_once_reset(enum event event, const char *pipeline);
+/* Returns a hash of the `key=value` pairs of a line. It is the same for all pipelines that log one problem, because it
+ * ignores counts, times, and the names of pipelines and their parts. */
+uint64_t log_problem_hash(const char *fields);
 /* Quotes and escapes `value` if necessary, truncating it to 511 bytes. NULL becomes "-". The result may be one of four
  * rotating per-thread buffers, so use it immediately and at most four times per log call. */
 const char *log_quote(const char *value);

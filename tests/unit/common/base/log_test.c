@@ -50,6 +50,14 @@ TEST(quoted_values_have_no_control_characters)
     CHECK_STR(log_quote("a\nb"), "\"a\\nb\"");
 }
 
+TEST(pipelines_with_one_problem_have_the_same_hash)
+{
+    uint64_t hash = log_problem_hash("pipeline=g/a stream=A line=2 events=1 topic=in/1 cause=\"3 s late\"");
+    CHECK(hash == log_problem_hash("pipeline=g/b stream=B line=7 events=4 topic=in/1 cause=\"9 s late\""));
+    CHECK(hash != log_problem_hash("pipeline=g/b stream=A line=2 events=1 topic=in/2 cause=\"3 s late\""));
+    CHECK(hash != log_problem_hash("pipeline=g/b stream=A line=2 events=1 topic=in/1 cause=\"3 s early\""));
+}
+
 TEST(log_once_ignores_counts_but_not_codes_or_names)
 {
     static const struct {
