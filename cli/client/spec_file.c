@@ -303,6 +303,14 @@ static unsigned count_earlier_copies(const struct json *diagnostics, const struc
     return count;
 }
 
+/* True for a note that is about a broker, so that every rule of that broker gets the same one. */
+static bool is_repeated_broker_note(const struct json *d)
+{
+    const char *message = json_text_or(d, "message", "");
+    return text_starts_with(text_of(message), "exactly-once delivery is not verified") &&
+           !warnings_is_new("%s", message);
+}
+
 void spec_item_print_diagnostics(const struct spec_item *item, const struct json *diagnostics, const char *pipeline)
 {
     for (const struct json *d = json_first(diagnostics); d != NULL; d = json_next(d)) {
@@ -312,6 +320,7 @@ void spec_item_print_diagnostics(const struct spec_item *item, const struct json
         bool is_error = strcmp(json_text_or(d, "severity", ""), "error") == 0;
         /* The warnings of a rule's neighbours do not concern the user's files. */
         if (path == NULL && !is_error && item->spec == NULL && item->has_rules) continue;
+        if (is_repeated_broker_note(d)) continue;
         if (!is_error && !warnings_is_new("%s %s %s %u", path != NULL ? path : item->name,
                                           path != NULL || pipeline_name == NULL ? "" : pipeline_name,
                                           json_text_or(d, "message", ""), count_earlier_copies(diagnostics, d)))
