@@ -1395,7 +1395,7 @@ schemas:
       | `registering` | The worker has not provided its address yet. |
       | `ready` | The worker is connected. Only ready workers receive new pipelines. |
       | `draining` | Its pipelines are moving to other workers, after a request or because it was `lost`. A drained worker becomes `ready` when you undrain or restart it. |
-      | `unhealthy` | The worker was lost, and its pipelines have subscribed on other workers or have failed to do so for 5 s. It becomes `ready` when it reconnects. |
+      | `unhealthy` | The worker was lost, and its pipelines have subscribed on other workers or have failed to do so for 5 s. The reason is `drain` after a graceful shutdown. It becomes `ready` when it reconnects. |
       | `dead` | The worker has been unhealthy for `--worker-forget-after`. It is listed until you or `--worker-remove-after` delete it. |
     properties:
       id: string
@@ -1865,7 +1865,7 @@ schemas:
   HistoryEvent:
     description: |-
       - `worker_lost` marks the start of a failover. `detail.silent_ms` is the time since the worker's last sign of
-        life.
+        life. After a graceful shutdown, `why` is `stopped gracefully`, and the CLI shows the kind `worker_stopped`.
       - `worker_unhealthy` marks its end. `detail` has the number of `moved` pipelines, and their `first_ms`,
         `median_ms` and `last_ms` since that sign of life. `waiting` names up to 20 of the `waiting_count` pipelines
         that do not run yet.

@@ -75,7 +75,7 @@ function healthSummary(s) {
   );
   const isBack = s.workers.some(w => w.id === loss?.worker && w.status === 'ready' && w.status_since > loss.at),
     explanation = loss
-      ? `${loss.worker} was lost ${ago(loss.at)} ago${isBack ? ' and has recovered' : ''}. ${describeFailover(loss)}.`
+      ? `${loss.worker} was ${loss.verb} ${ago(loss.at)} ago${isBack ? ' and has recovered' : ''}. ${describeFailover(loss)}.`
       : '';
   if (has('failing') || has('degraded')) {
     const paused = s.pipelines.filter(p => p.isPaused).length,
@@ -173,7 +173,7 @@ function failover(activity) {
         ? html`<b>${done.at(-1)}</b> ms <span>until ${subject} resumed</span>`
         : html`<b>${count(n)}</b> <span>${n === 1 ? 'pipeline is' : 'pipelines are'} failing over</span>`
     }</div>
-    <p><b>${activity.worker}</b> was lost at ${clock(activity.at, true)}: ${activity.why}${
+    <p><b>${activity.worker}</b> was ${activity.verb} at ${clock(activity.at, true)}: ${activity.why}${
       activity.silent === undefined ? '' : ` (detected ${count(activity.silent)} ms after its last message)`
     }</p>
     <ol class="phases">${phases(n, chosen, done).map(bar)}</ol>

@@ -32,9 +32,12 @@ function describeForPipeline(activity, path) {
   const move = activity.moves?.find(m => m.path === path);
   if (!move) return describeActivity(activity);
   if (!move.end)
-    return [`Waiting to start on ${move.to}`, activity.worker ? `since ${activity.worker} was lost` : move.reason];
+    return [
+      `Waiting to start on ${move.to}`,
+      activity.worker ? `since ${activity.worker} was ${activity.verb}` : move.reason,
+    ];
   const why = activity.worker
-    ? `${move.after} ms after ${activity.worker} was lost: ${activity.why}`
+    ? `${move.after} ms after ${activity.worker} was ${activity.verb}: ${activity.why}`
     : `${move.reason === 'manual' ? 'manual migration' : move.reason}, ${move.after} ms`;
   return [`Moved to ${move.to}`, why];
 }

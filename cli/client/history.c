@@ -57,6 +57,12 @@ void history_append_moved(struct text_builder *out, const struct json *migration
     if (member != NULL) text_append_format(out, " and %u more", json_count(members) - MOVED_NAMES_MAX);
 }
 
+bool history_is_stop(const struct json *event)
+{
+    struct text why = text_of(json_text_or(event, "why", ""));
+    return text_is(why, "stopped gracefully") || (text_is(why, "stopped by the worker") && !is_migration(event));
+}
+
 bool history_is_shown(const struct json *event, bool is_brief)
 {
     static const char *const kinds[] = {"placement_assigned", "leader_changed", "member_added", "worker_unhealthy"};
@@ -71,6 +77,7 @@ bool history_is_shown(const struct json *event, bool is_brief)
 void history_append_kind(struct text_builder *out, const struct json *event, bool is_brief)
 {
     const char *kind = json_text_or(event, "kind", "");
+    if (history_is_stop(event)) kind = strcmp(kind, "worker_lost") == 0 ? "worker_stopped" : "placement_stopped";
     bool is_renamed = is_brief && text_starts_with(text_of(kind), "placement_");
     text_append_format(out, "%s%s", is_renamed ? "pipeline" : "", is_renamed ? strchr(kind, '_') : kind);
 }

@@ -15,6 +15,9 @@ void history_append_subject(struct text_builder *out, const struct json *event);
 void history_append_reason(struct text_builder *out, const struct json *event);
 /* Appends the pipelines of a migration object, or of the detail of a migration event. */
 void history_append_moved(struct text_builder *out, const struct json *migration);
+/* True if the event records the graceful shutdown of a worker or of its pipeline. The API lists these under the kinds
+ * `worker_lost` and `placement_failed`. */
+bool history_is_stop(const struct json *event);
 /* A brief view (client.h) omits the routine elections and placements of one machine, and shows the kinds `placement_*`
  * as `pipeline_*`. */
 bool history_is_shown(const struct json *event, bool is_brief);

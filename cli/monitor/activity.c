@@ -162,7 +162,9 @@ static void append_other(struct text_builder *out, const struct json *event)
 
 void activity_append(struct text_builder *out, const struct json *event, bool is_brief)
 {
-    if (is_kind(event, "worker_lost") && !is_brief) {
+    if (history_is_stop(event)) {
+        text_append_format(out, "%s was stopped", subject(event));
+    } else if (is_kind(event, "worker_lost") && !is_brief) {
         struct worker_loss loss = {.event = event};
         for (const struct json *later = json_next(event); later != NULL; later = json_next(later))
             activity_count_failover(&loss, later);

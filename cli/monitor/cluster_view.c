@@ -36,7 +36,7 @@ static int compare_workers(const void *a, const void *b)
 
 static bool is_recent_loss(const struct json *event)
 {
-    return event != NULL && activity_age_ms(json_text_or(event, "at", "")) <= LOSS_SHOWN_MS;
+    return event != NULL && !history_is_stop(event) && activity_age_ms(json_text_or(event, "at", "")) <= LOSS_SHOWN_MS;
 }
 
 static int add_loss(struct cluster_view *view, struct client *client)

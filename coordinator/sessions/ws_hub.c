@@ -164,7 +164,8 @@ static bool session_detach(struct ws_session *s, const char *cause)
     liveness_released(liveness_of(hub), s->session, clock_monotonic_ms());
     if (phase != WS_PENDING && phase != WS_JOINED) return false;
     hub->connections--;
-    log_event(EVENT_WORKER_DISCONNECTED, "worker=%s cause=%s", s->worker_id, cause);
+    log_event_at(strcmp(cause, "stopped") == 0 ? LOG_INFO : LOG_WARN, EVENT_WORKER_DISCONNECTED, "worker=%s cause=%s",
+                 s->worker_id, cause);
     /* A newer session on this node takes over reporting the closure. See previous_session. */
     if (map_get_cstr(&hub->by_worker, s->worker_id) != s) return false;
     (void)map_remove_cstr(&hub->by_worker, s->worker_id);
@@ -174,9 +175,10 @@ static bool session_detach(struct ws_session *s, const char *cause)
 static void session_report_end(struct ws_session *s, enum worker_reason cause)
 {
     struct ws_hub *hub = s->hub;
-    if (!session_detach(s, cause == WORKER_REASON_NONE ? "superseded" : worker_reason_name(cause)) ||
-        cause == WORKER_REASON_NONE)
-        return;
+    const char *name = cause == WORKER_REASON_NONE      ? "superseded"
+                       : cause == WORKER_REASON_STOPPED ? "stopped"
+                                                        : worker_reason_name(cause);
+    if (!session_detach(s, name) || cause == WORKER_REASON_NONE) return;
     reports_discard_worker(hub->reports, s->worker_id);
     report_closed(hub, s->worker_id, s->session, cause);
     if (s->previous_session != 0) report_closed(hub, s->worker_id, s->previous_session, cause);
@@ -226,7 +228,7 @@ static void on_close(void *self, struct websocket *socket, unsigned code, unsign
         session_release(s, "moved");
     else if (s->phase != WS_ENDED)
         session_report_end(s,
-                           is_graceful ? WORKER_REASON_CLOSED : liveness_close_cause(liveness_of(s->hub), s->session));
+                           is_graceful ? WORKER_REASON_STOPPED : liveness_close_cause(liveness_of(s->hub), s->session));
     list_remove(&s->node);
     command_free(s->join);
     push_free(&s->push);

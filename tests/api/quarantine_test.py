@@ -77,10 +77,10 @@ def test_low_memory_crashes_and_graceful_shutdowns_do_not_quarantine(fresh_clust
     for number in range(2, 8):
         is_graceful = number % 2 == 0
         used = LIMIT if is_graceful else LIMIT * 79 // 100
-        assert (
-            run_and_lose_worker(coordinator.api, coordinator, add_worker, number, used, is_graceful)
-            == "connection closed by peer"
-        )
+        why = run_and_lose_worker(coordinator.api, coordinator, add_worker, number, used, is_graceful)
+        assert why == ("stopped gracefully" if is_graceful else "connection closed by peer")
+    assert 'perun_cluster_workers_lost_total{cause="closed"} 4' in coordinator.api.get("/metrics").body.decode()
+    assert " info " in coordinator.process.wait_line("cause=stopped index=")
     assert placement(coordinator.api)["status"] != "Quarantined"
 
 

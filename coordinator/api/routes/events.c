@@ -104,7 +104,7 @@ void api_events_list(struct request *req)
         if (!matches_selection(&selection, event)) continue;
         is_page_full = selection.last == 0 && count >= selection.limit && event->index != next;
         if (is_page_full) break;
-        view_event(w, event);
+        view_event(w, control, i);
         count++;
         next = event->index;
     }
@@ -227,7 +227,7 @@ static void stream_send(struct stream *stream, const struct control *control)
         /* Only the last event of a log index carries the id, so a client that resumes from that id misses nothing. */
         if (is_last) text_append_format(&chunk, "id: %" PRIu64 "\n", event->index);
         text_append_format(&chunk, "event: %s\ndata: ", history_kind_name(event->kind));
-        view_event(&w, event);
+        view_event(&w, control, i);
         text_append_cstr(&chunk, "\n\n");
     }
     stream->sent_index = last_index(control);

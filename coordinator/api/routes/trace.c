@@ -109,6 +109,7 @@ static void put_move(const struct trace *trace, const struct instance *instance,
     const struct migration *move = find_migration(control, instance, epoch);
     const struct worker *previous = control_worker(control, trace->worker);
     bool is_lost = (move != NULL && move->reason == MOVE_FAILOVER) || (previous != NULL && worker_is_lost(previous));
+    is_lost &= previous == NULL || previous->lost_cause != WORKER_REASON_STOPPED;
     json_field_time(w, "at", move == NULL ? instance->since_ms : move->created_at_ms);
     json_field_cstr(w, "from", trace->worker);
     json_field_cstr(w, "why", is_lost ? "lost" : strcmp(worker, trace->worker) == 0 ? "restarted" : "moved");

@@ -7,6 +7,7 @@
 #include "common/base/log.h"
 #include "common/base/version.h"
 #include "coordinator/api/file_conditions.h"
+#include "coordinator/api/views/view.h"
 #include "coordinator/control/plan/liveness.h"
 #include "coordinator/sessions/ws_hub.h"
 #include "common/base/clock.h"
@@ -372,9 +373,11 @@ static void count_lost(struct api *api, const struct history_event *event)
     const struct worker *worker = control_worker(backend_control(api->backend), event->subject_id);
     const char *cause = worker == NULL ? "closed" : worker_reason_name(worker->lost_cause);
     bool has_pipelines = event->detail == NULL || strstr(event->detail, "\"pipelines\":0") == NULL;
-    metric_add(lost_counter(api, cause), 1);
-    log_event(has_pipelines ? EVENT_WORKER_LOST : EVENT_WORKER_LOST_IDLE, "worker=%s cause=%s index=%llu",
-              log_quote(event->subject_id), cause, (unsigned long long)event->index);
+    bool is_stop = view_is_graceful_stop(event);
+    if (!is_stop) metric_add(lost_counter(api, cause), 1);
+    log_event_at(is_stop ? LOG_INFO : LOG_WARN, has_pipelines ? EVENT_WORKER_LOST : EVENT_WORKER_LOST_IDLE,
+                 "worker=%s cause=%s index=%llu", log_quote(event->subject_id), is_stop ? "stopped" : cause,
+                 (unsigned long long)event->index);
 }
 
 static void count_settled(struct api *api, const struct history_event *event)

@@ -521,8 +521,31 @@ void view_migration(struct json_writer *w, const struct control *control, const 
     json_end_object(w);
 }
 
-void view_event(struct json_writer *w, const struct history_event *event)
+bool view_is_graceful_stop(const struct history_event *event)
 {
+    return event->kind == HISTORY_WORKER_LOST && text_of(event->why).length == 0;
+}
+
+/* Apply describes a graceful stop and its effects like a failure. Appends a better `why` for these events only. */
+static void append_stop_reason(struct text_builder *out, const struct control *control, uint32_t position)
+{
+    const struct history_event *event = control_history(control, position);
+    const char *lost = event->why == NULL ? NULL : strstr(event->why, "worker was lost");
+    bool follows_stop = false;
+    for (; lost != NULL && position > 0 && control_history(control, position - 1)->index == event->index; position--)
+        follows_stop |= view_is_graceful_stop(control_history(control, position - 1));
+    if (follows_stop)
+        text_append_format(out, "%.*sworker was stopped%s", (int)(lost - event->why), event->why,
+                           lost + strlen("worker was lost"));
+    else if (view_is_graceful_stop(event))
+        text_append_cstr(out, "stopped gracefully");
+}
+
+void view_event(struct json_writer *w, const struct control *control, uint32_t position)
+{
+    const struct history_event *event = control_history(control, position);
+    OWNED(text_builder) why = {0};
+    append_stop_reason(&why, control, position);
     json_begin_object(w);
     json_field_u64(w, "index", event->index);
     json_field_time(w, "at", event->at_ms);
@@ -531,7 +554,7 @@ void view_event(struct json_writer *w, const struct history_event *event)
     json_field_cstr(w, "type", subject_type_name(event->subject_type));
     json_field_cstr(w, "id", event->subject_id);
     json_end_object(w);
-    json_field_cstr(w, "why", event->why);
+    json_field_cstr(w, "why", why.length > 0 ? why.data : event->why);
     json_field_raw(w, "detail", event->detail == NULL ? TEXT("{}") : text_of(event->detail));
     json_field_cstr(w, "actor", event->actor == NULL ? "system" : event->actor);
     json_field_u64(w, "node", event->node);

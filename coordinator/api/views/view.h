@@ -25,7 +25,8 @@ enum severity view_connector_conditions(struct json_writer *w, const struct cont
 enum severity view_file_conditions(struct json_writer *w, const struct api *api);
 void view_migration(struct json_writer *w, const struct control *control, const struct migration *migration,
                     uint64_t wall_ms);
-void view_event(struct json_writer *w, const struct history_event *event);
+bool view_is_graceful_stop(const struct history_event *event); /* See WORKER_REASON_STOPPED. */
+void view_event(struct json_writer *w, const struct control *control, uint32_t position); /* See control_history. */
 /* Omits the conditions of files if `api` is NULL. */
 void view_topology(struct json_writer *w, const struct control *control, const struct api *api);
 /* Writes the "host" field of /health, with the clock, the certificates and the disk of this node. */

@@ -58,6 +58,10 @@ struct unreachable_connector { /* Records that a pipeline could not reach a conn
     uint64_t at_ms;
 };
 
+/* The cause of the loss of a worker that has shut down gracefully. Version 0.4.0 rejects a new value, but accepts this
+ * one, which is the only cause that leaves the `why` of the history event empty. */
+#define WORKER_REASON_STOPPED WORKER_REASON_DRAIN
+
 struct worker {
     char *id;
     char *address; /* NULL while registering */

@@ -143,7 +143,7 @@ def test_a_fault_of_a_dozen_rules_is_printed_once_and_a_restart_is_no_loss(tmp_p
 
         with site:
             events = perun(site, "get", "events")
-            assert "worker_stopped" in events and "lost" not in events
+            assert "worker_stopped" in events and not re.search("lost|failed", events)
             assert not re.search(r"w1 (was )?lost", perun(site, "top", "--once")) and problems(site) == []
             broker.stop()
             wait_until(lambda: perun(site, "get", "pipelines").count(" Waiting ") == 12, 60, "the outage", every=0.5)

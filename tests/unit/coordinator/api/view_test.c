@@ -135,7 +135,7 @@ TEST(history_event_view_has_the_expected_fields)
     struct text_builder out = {0};
     struct json_writer w = json_writer_of(&out);
     fill(&f);
-    view_event(&w, control_history(f.control, 0));
+    view_event(&w, f.control, 0);
     struct json *root = NULL;
     struct json_error why;
     CHECK_INT(json_parse(&root, text_builder_view(&out), &why), 0);
