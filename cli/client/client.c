@@ -433,6 +433,15 @@ bool client_is_restoring(const struct json *group)
     return is_restoring;
 }
 
+const char *client_shown_status(const struct json *object)
+{
+    const char *status = json_text_or(object, "status", "");
+    if (strcmp(status, "Deploying") == 0 && has_condition(object, "connector_down")) return "Waiting";
+    for (const struct json *p = json_first(json_get(object, "placements")); p != NULL; p = json_next(p))
+        if (strcmp(status, "deploying") == 0 && has_condition(p, "connector_down")) return "waiting";
+    return status;
+}
+
 int client_group_exit_code(const char *name, const struct client_response *response)
 {
     const char *status = json_text_or(response->json, "status", "");

@@ -92,6 +92,9 @@ int client_wait_for_group(struct client *client, const char *name, struct client
 #define CLIENT_NO_REASON "no reason reported yet; check 'perun get pipelines'"
 /* True if pipelines of the group wait for their state after a restore, and none is failing. */
 bool client_is_restoring(const struct json *group);
+/* Returns the `status` of an API object for display. A pipeline or a group that the API lists as deploying is shown as
+ * waiting while a connector is down. */
+const char *client_shown_status(const struct json *object);
 /* Returns EXIT_OK if the group in `response` is running, paused or being restored. Otherwise prints the pipelines that
  * are not. */
 int client_group_exit_code(const char *name, const struct client_response *response);

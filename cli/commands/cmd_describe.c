@@ -77,7 +77,10 @@ static void print_value(const struct json *value, int indent, bool is_brief)
         printf("%*s", indent, "");
         print_text(text_of(is_brief && strcmp(name, "placements") == 0 ? "pipelines" : name), indent + 2);
         if (json_is(value, JSON_OBJECT)) printf(":");
-        print_value(field, indent + 2, is_brief && !is_user_data(name));
+        if (strcmp(name, "status") == 0 && json_is(field, JSON_STRING))
+            printf(" %s\n", client_shown_status(value));
+        else
+            print_value(field, indent + 2, is_brief && !is_user_data(name));
     }
 }
 

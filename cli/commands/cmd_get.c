@@ -78,7 +78,7 @@ static void add_cell(struct table *table, const struct json *item, struct text f
     double number;
     bool flag;
     if (json_as_text(value, &text) == 0)
-        table_cell(table, "%.*s", TEXT_ARGS(text));
+        table_cell(table, "%.*s", TEXT_ARGS(text_is(field, "status") ? text_of(client_shown_status(item)) : text));
     else if (json_as_f64(value, &number) == 0)
         table_cell(table, "%.15g", number);
     else if (json_as_bool(value, &flag) == 0)
@@ -243,7 +243,7 @@ static int get_pipelines(struct client *client, bool only_shards)
             table_cell(&table, "%s/%s", json_text_or(group, "group_name", ""), json_text_or(p, "name", ""));
             if (only_shards) table_cell(&table, "%s", json_text_or(p, "shard", ""));
             table_cell(&table, "%s", worker[0] == '\0' ? "(unplaced)" : worker);
-            const char *status = json_text_or(p, "status", "");
+            const char *status = client_shown_status(p);
             table_cell(&table, "%s",
                        json_bool_or(p, "paused", false) && strcmp(status, "Running") == 0 ? "Paused" : status);
             table_cell(&table, "%llu", (unsigned long long)json_u64_or(p, "epoch", 0));
