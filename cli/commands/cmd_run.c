@@ -146,6 +146,7 @@ static int run_site(struct site *site)
     if (!supervisor_open(&site->supervisor)) return EXIT_FAILED;
     text_append_format(&site->supervisor.audit_path, "%s/audit.log", text_builder_cstr(&site->state_dir));
     site->supervisor.reloads = site->options->api_keys != NULL || site->options->tls_cert != NULL;
+    site->supervisor.is_cluster = site->is_cluster;
     site->worker_key = make_key(site, MACHINE_WORKER_KEY);
     site->apply_key = make_key(site, MACHINE_APPLY_KEY);
     site->worker_id = site->is_cluster ? site->machine.identity.worker_id : RUN_FIRST_WORKER_ID;

@@ -55,6 +55,17 @@ static bool is_noise(struct text event, struct text message)
            find(message, "why=\"waiting for the workers to list") != NULL;
 }
 
+/* On a grown site, these warnings concern other machines. This machine's worker also loses its connection while the
+ * machine starts or stops. */
+static bool is_cluster_problem(const struct supervisor *supervisor, struct text event, struct text message)
+{
+    /* A worker changes its coordinator as a matter of routine. */
+    if (find(message, " cause=superseded") != NULL || find(message, " cause=moved") != NULL) return false;
+    bool is_running = supervisor->is_ready && !supervisor->is_stopping;
+    return supervisor->is_cluster &&
+           (text_starts_with(event, "worker_") || (is_running && text_starts_with(event, "agent_")));
+}
+
 /* True for the effects of an invalid time, which `event_time_invalid` reports with the right fix. The message is
  * NUL-terminated. */
 static bool repeats_time_problem(struct text event, struct text message)
@@ -109,7 +120,7 @@ static void append_condensed(struct text_builder *out, struct text message)
 /* Returns the prefix of an event on the terminal, or NULL if the event is not shown. */
 static const char *prefix_of(struct supervisor *supervisor, struct text level, struct text event, struct text message)
 {
-    if (is_noise(event, message)) return NULL;
+    if (is_noise(event, message) && !is_cluster_problem(supervisor, event, message)) return NULL;
     if (repeats_time_problem(event, message)) return NULL;
     /* The first pass over the files supplies these secrets, or reports the pipelines that still lack them. */
     if (!supervisor->is_ready && find(message, "was omitted from the backup") != NULL) return NULL;

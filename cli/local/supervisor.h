@@ -21,6 +21,7 @@ struct supervisor {
     bool is_impatient; /* SIGINT has repeated that request. */
     bool reloads; /* Set by the caller. SIGHUP then requests a reload instead of a stop, unless the terminal has closed.
                    */
+    bool is_cluster; /* Set by the caller. The site can have other machines. */
     bool had_terminal, is_reload_due;
     bool is_ready; /* A child has called supervisor_report_ready. */
 };

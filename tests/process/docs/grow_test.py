@@ -83,6 +83,7 @@ def test_a_site_grows_to_three_machines_and_replaces_the_first(grown, tmp_path):
     grown.wait_redundant()
     first.wait_line("3 machines")
 
+    assert not [line for machine in grown.started for line in machine.lines if "superseded" in line]
     grown.kill(1)
     assert results.wait_distinct(results.distinct() + 10)
     assert "UNREACHABLE" in grown.shell("perun get members").upper()  # The client fails over.
@@ -94,6 +95,8 @@ def test_a_site_grows_to_three_machines_and_replaces_the_first(grown, tmp_path):
     (tmp_path / "disk").rename(tmp_path / "site/.perun")
 
     wait_until(lambda: grown.api.get("workers/w1").json["status"] == "unhealthy", what="the loss of w1")
+    survivors = grown.machines[2], grown.machines[3]
+    wait_until(lambda: any("marked unhealthy" in line for m in survivors for line in m.lines), what="the warning")
     warning = grown.shell(grown.replace, on=2)
     assert "join file still have admin rights" in warning and "grow.md#change-the-keys" in warning
     assert "was replaced or removed" in grown.shell("perun run site", status=1)
