@@ -3,6 +3,7 @@
 #include <unistd.h>
 
 #include "cli/client/client.h"
+#include "cli/client/colocation.h"
 #include "cli/client/discovery.h"
 #include "cli/commands/run_machine.h"
 #include "cli/local/join_file.h"
@@ -163,6 +164,14 @@ static void protect_output(void)
         fputs("warning: other users can read the join file; restrict it with: chmod 600 FILE\n", stderr);
 }
 
+static void warn_of_colocation(void *arg UNUSED, const char *connector, const char *machine)
+{
+    fprintf(stderr,
+            "warning: connector %s: its broker or server runs on %s, so its rules stop if that machine fails; "
+            "move it to a machine outside the site, or make it redundant\n",
+            connector, machine);
+}
+
 static int invite(struct invitation *invitation)
 {
     const char *address = invitation->address;
@@ -176,6 +185,8 @@ static int invite(struct invitation *invitation)
     if (find_member(invitation, address) != NULL && !text_is(text_of(invitation->replaced), address))
         return FAIL("%s is already a machine of this site; if it is dead, use --replace %s", address, address);
     exit_code = local_needs_print(&invitation->client, address);
+    if (exit_code == EXIT_OK)
+        exit_code = colocation_each(&invitation->client, invitation->members.json, address, warn_of_colocation, NULL);
     if (exit_code == EXIT_OK && invitation->replaced != NULL) exit_code = remove_machine(invitation);
     if (exit_code != EXIT_OK) return exit_code;
     for (size_t i = 0; i < invitation->own.flags.count; i++)

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "cli/client/client.h"
+#include "cli/client/colocation.h"
 #include "cli/client/parts.h"
 #include "cli/local/certificates.h"
 #include "cli/local/join_file.h"
@@ -28,6 +29,7 @@
 #define POLL_TIMEOUT_S 2
 #define POLL_MS 1000u
 #define RETRY_MS 100u
+#define COLOCATION_MS 60000u /* The interval at which the connectors are compared with the machines. */
 #define READY_WAIT_MS 30000u
 #define SEE_GUIDE "see docs/operations/grow.md"
 
@@ -198,6 +200,8 @@ struct observer { /* Must not move in memory. */
     struct client client;
     struct client_response members;
     struct text_builder errors; /* Of the last request. */
+    struct text_builder colocated; /* Describes the brokers and servers that run on the machines. */
+    uint64_t colocated_until_ms; /* The monotonic time at which `colocated` is outdated. */
 };
 
 static bool observer_open(struct observer *o, struct run_machine *m, struct option_list servers, char *ca_file,
@@ -381,7 +385,27 @@ void run_machine_stop_if_removed(struct run_machine *m)
     if (was_member(m) && !check_in_child(may_restart, m, m->ca_file)) stop_site();
 }
 
-static void describe_members(const struct observer *o, struct text_builder *out)
+static void append_colocated(void *arg, const char *connector, const char *machine)
+{
+    struct text_builder *out = arg;
+    text_append_format(out, "%s%s (connector %s)", out->length == 0 ? "" : ", ", machine, connector);
+}
+
+/* After an error, the previous result stays in use until the next poll. */
+static void find_colocated(struct observer *o)
+{
+    OWNED(capture) capture = {0};
+    OWNED(text_builder) found = {0};
+    capture_begin(&capture, &o->client);
+    int exit_code = colocation_each(&o->client, o->members.json, NULL, append_colocated, &found);
+    (void)capture_end(&capture);
+    if (exit_code != EXIT_OK) return;
+    text_builder_clear(&o->colocated);
+    text_append(&o->colocated, text_builder_view(&found));
+    o->colocated_until_ms = clock_monotonic_ms() + COLOCATION_MS;
+}
+
+static void describe_members(struct observer *o, struct text_builder *out)
 {
     unsigned voters = 0;
     for (const struct json *member = first_member(o); member != NULL; member = json_next(member)) {
@@ -392,6 +416,10 @@ static void describe_members(const struct observer *o, struct text_builder *out)
             text_append_format(out, "%s%s", out->length == 0 ? "warning: unreachable machines: " : ", ",
                                json_text_or(member, "address", ""));
     }
+    if (out->length > 0 || voters < 3)
+        o->colocated_until_ms = 0;
+    else if (clock_monotonic_ms() >= o->colocated_until_ms)
+        find_colocated(o);
     if (out->length > 0)
         text_append_cstr(out, "; start them, or replace them with 'perun invite --replace ADDRESS > FILE'");
     else if (voters == 1)
@@ -399,6 +427,11 @@ static void describe_members(const struct observer *o, struct text_builder *out)
     else if (voters == 2)
         text_append_cstr(out, "warning: the site has two machines, and neither may fail; add a third with "
                               "'perun invite ADDRESS > FILE'");
+    else if (o->colocated.length > 0)
+        text_append_format(
+            out,
+            "the site has %u machines, but rules stop if the machine of their broker or server fails: %s; " SEE_GUIDE,
+            voters, o->colocated.data);
     else
         text_append_format(out, "the site has %u machines, and survives the loss of %u", voters, (voters - 1) / 2);
 }

@@ -1,6 +1,7 @@
 /* Examines the cluster's connectors and those that programs declare. */
 #include "cli/local/local_needs.h"
 
+#include "cli/client/colocation.h"
 #include "cli/client/deployed.h"
 #include "cli/client/machine.h"
 #include "cli/local/deployed_program.h"
@@ -12,14 +13,8 @@
 /* `item` is a host, a host with a port, or a URL. */
 static bool is_loopback_item(struct text item)
 {
-    struct text host = text_trim(item), before, after;
-    const char *scheme_end = host.length == 0 ? NULL : memmem(host.data, host.length, "://", 3);
-    if (scheme_end != NULL) host = text_slice(scheme_end + 3, host.length - (size_t)(scheme_end + 3 - host.data));
-    if (text_starts_with(host, "/") || text_is(host, "::1")) return true; /* A path names a Unix socket. */
-    (void)text_cut(host, '/', &host, &after);
-    if (text_cut(host, '@', &before, &after)) host = after;
-    char end = text_consume(&host, '[') ? ']' : ':';
-    (void)text_cut(host, end, &host, &after);
+    struct text host = colocation_host_of(item);
+    if (text_starts_with(host, "/")) return true; /* A path names a Unix socket. */
     char *copy = mem_strndup(host.data, host.length), *canonical = machine_parse_address(copy);
     bool is_loopback = text_is(host, "0.0.0.0") || (canonical != NULL && url_host_is_loopback(canonical));
     free(copy);

@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 
+#include "cli/client/colocation.h"
 #include "cli/monitor/inspect_view.h"
 #include "cli/ui/screen.h"
 #include "common/base/arena.h"
@@ -227,6 +228,17 @@ static void check_authentication(struct doctor *d, const struct json *members)
     bool is_open = d->client->options->api_key == NULL ||
                    (d->conditions.status == 200 && json_get(d->conditions.json, "short_keys") == NULL);
     if (d->is_exposed && is_open) add_finding(d, FOUND_OPEN_API, NULL, address == NULL ? d->coordinator_url : address);
+}
+
+static void on_colocated(void *arg, const char *connector, const char *machine)
+{
+    add_finding(arg, FOUND_SERVER_ON_MEMBER, connector, machine);
+}
+
+static void check_colocation(struct doctor *d, const struct json *members)
+{
+    if (colocation_each(d->client, members, NULL, on_colocated, d) != EXIT_OK)
+        map_put_cstr(&d->skipped, "the hosts of the connectors", d);
 }
 
 /* ---- Worker checks ---- */
@@ -539,6 +551,7 @@ int doctor_examine(struct doctor *d, struct client *client)
     if (!d->is_monitoring) {
         check_alarms(d);
         check_sources(d);
+        check_colocation(d, members.json);
     }
     check_nodes(d);
     client->keeps_server = false;

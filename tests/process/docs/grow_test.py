@@ -1,6 +1,7 @@
 """Follows docs/operations/grow.md under load, and makes the mistakes that the guide invites."""
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -22,6 +23,12 @@ TICKS = """connector out = file(path: "ticks.ndjson")
 connector hook = http(url: "http://localhost:9/", token: "env:PERUN_SECRET_HOOK")
 stream Ticks = timer(1s).aggregate(n: count()).emit(n: n).to(out)
 stream Never = timer(1h).emit(n: 1).to(hook)
+"""
+SERVERS = """connector by_name = http(url: "http://localhost:9/")
+connector invited = postgres(host: "127.0.0.3", database: "d", username: "u")
+connector redundant = postgres(host: "127.0.0.1,127.0.0.3", database: "d", username: "u")
+connector elsewhere = http(url: "http://127.0.0.9:9/")
+stream Beat = timer(1h)
 """
 NOBODY = 65534
 SQUATTER = """import os, socket, subprocess, sys
@@ -62,11 +69,16 @@ def test_a_site_grows_to_three_machines_and_replaces_the_first(grown, tmp_path):
         assert results.wait_distinct(3) and site.terminate() == 0
 
     first = grown.start_first()
-    assert "connector plant: url mqtt://127.0.0.1:" in grown.shell(grown.invite)
+    warnings = grown.shell(grown.invite)
+    assert "connector plant: url mqtt://127.0.0.1:" in warnings
+    assert "connector plant: its broker or server runs on 127.0.0.1" in warnings
     assert (tmp_path / "m2.join").stat().st_mode & 0o777 == 0o600
     grown.start_joined(2).wait_line("two machines, and neither may fail")
-    grown.start_joined(3).wait_line("3 machines, and survives the loss of 1")
+    grown.start_joined(3).wait_line("broker or server fails: 127.0.0.1 (connector plant)")
     grown.wait_redundant()
+    found = json.loads(grown.shell("perun doctor -o json || true", on=3))["findings"]
+    colocated = [(f["level"], f["subjects"], f["cause"]) for f in found if f["kind"] == "server_on_member"]
+    assert colocated == [("info", ["plant"], "127.0.0.1")]
     assert grown.shell(grown.check, on=3).count("voter") == 3
     assert Api(grown.api.url, tls=grown.api.tls).get("workers").status == 401
     assert not any(grown.api.key in line for machine in grown.started for line in machine.lines)
@@ -242,3 +254,15 @@ def test_another_user_cannot_capture_keys_or_requests(grown, tmp_path):
     (tmp_path / "squat.py").write_text(SQUATTER)
     assert "http://127.0.0.1:9100" in grown.shell(f"unshare --net {sys.executable} squat.py 0")
     assert f"https://127.0.0.1:{grown.port}" in grown.shell(f"unshare --net {sys.executable} squat.py {NOBODY}")
+
+
+def test_only_servers_that_depend_on_one_machine_are_reported(grown, tmp_path):
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site/rule.vpl").write_text(SERVERS)
+    grown.start_first()
+    reported = re.findall(r"connector (\w+): its broker or server runs on (\S+),", grown.shell(grown.invite))
+    assert sorted(set(reported)) == [("by_name", "127.0.0.1"), ("invited", "127.0.0.3")]
+    (tmp_path / "site/rule.vpl").write_text("stream Beat = timer(1h)\n")
+    wait_until(lambda: "by_name" not in grown.shell("perun describe group site"), what="the edit")
+    grown.start_joined(2)
+    grown.start_joined(3).wait_line("3 machines, and survives the loss of 1")
