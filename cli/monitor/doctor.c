@@ -377,6 +377,20 @@ static void check_pipelines(struct doctor *d)
         add_condition(d, c);
 }
 
+static void check_pauses(struct doctor *d)
+{
+    OWNED(client_response) topology = {0};
+    if (d->pipelines == 0 || !fetch(d, "/topology", &topology)) return;
+    for (const struct json *g = json_first(json_get(topology.json, "groups")); g != NULL; g = json_next(g))
+        for (const struct json *p = json_first(json_get(g, "pipelines")); p != NULL; p = json_next(p)) {
+            OWNED(text_builder) path = {0};
+            struct text name, replica;
+            (void)text_cut(text_of(json_text_or(p, "name", "")), '#', &name, &replica);
+            text_append_format(&path, "%s/%.*s", json_text_or(g, "group_name", ""), TEXT_ARGS(name));
+            if (json_bool_or(p, "paused", false)) add_finding(d, FOUND_PAUSED, path.data, NULL);
+        }
+}
+
 static void check_keys(struct doctor *d)
 {
     for (const struct json *key = json_first(json_get(d->conditions.json, "short_keys")); key != NULL;
@@ -549,6 +563,7 @@ int doctor_examine(struct doctor *d, struct client *client)
     check_authentication(d, members.json);
     check_keys(d);
     if (!d->is_monitoring) {
+        check_pauses(d);
         check_alarms(d);
         check_sources(d);
         check_colocation(d, members.json);

@@ -173,6 +173,15 @@ def test_pipeline_problems_are_reported_with_a_fix():
         )
 
 
+def test_paused_pipelines_are_information():
+    with Cluster(coordinators=1, workers=1) as cluster:
+        deploy_filters(cluster, 2)
+        cluster.api().post("pipeline-groups/filters/pause?pipeline=p1").require_success()
+        code, found, _ = wait_for(cluster.peer_urls, "paused")
+        assert (code, found["paused"]["subjects"]) == (0, ["filters/p1"])
+        assert found["paused"]["fix"].endswith("perun resume filters/p1")
+
+
 def test_broker_without_qos_2_is_reported():
     with Cluster(coordinators=1, workers=1) as cluster:
         cluster.broker.config.write_text(cluster.broker.config.read_text() + "max_qos 1\n")
