@@ -1334,8 +1334,16 @@ schemas:
       workers: The number of workers by status. `healthy` counts the `ready` ones.
       ws_connections: The workers that have a WebSocket to this coordinator and are not lost.
   Host:
-    properties: {time_ms: integer, certificate_expires_ms: integer, disk_free_bytes: integer, log_damaged: boolean}
-    optional: [certificate_expires_ms, disk_free_bytes, log_damaged]
+    properties:
+      time_ms: integer
+      certificate_expires_ms: integer
+      client_certificates: {items: ClientCertificate}
+      disk_free_bytes: integer
+      log_damaged: boolean
+    optional: [certificate_expires_ms, client_certificates, disk_free_bytes, log_damaged]
+  ClientCertificate:
+    description: The `cert_file` of a connector that a pipeline or standby on this worker uses.
+    properties: {connector: string, expires_ms: integer}
   Node:
     properties:
       role: {enum: [coordinator, worker]}
@@ -1345,13 +1353,16 @@ schemas:
       clock_offset_ms: number
       clock_error_ms: integer
       certificate_expires_ms: integer
+      client_certificates: {items: ClientCertificate}
       disk_free_bytes: integer
       log_damaged: boolean
-    optional: [error, clock_offset_ms, clock_error_ms, certificate_expires_ms, disk_free_bytes, log_damaged]
+    optional:
+      [error, clock_offset_ms, clock_error_ms, certificate_expires_ms, client_certificates, disk_free_bytes, log_damaged]
     describe:
       error: Replaces the measurements if the node did not respond within 3 s.
       clock_offset_ms: How far the node's clock is ahead of this coordinator's, within `clock_error_ms`.
       certificate_expires_ms: The Unix time at which the node's first TLS certificate expires.
+      client_certificates: Up to 100 certificates that have expired or expire within 30 days.
       disk_free_bytes: The free space for a coordinator's data directory.
       log_damaged: Present if a file of the Raft log is damaged.
   WorkerHealth:

@@ -85,15 +85,20 @@ static bool fetch(struct doctor *d, const char *path, struct client_response *ou
 }
 
 /* ---- Disk, certificate and clock checks ---- */
-static void check_certificate(struct doctor *d, const char *name, int64_t expires_ms)
+/* `connector` is NULL for the node's own certificate. */
+static void check_certificate(struct doctor *d, const char *node, const char *connector, int64_t expires_ms)
 {
+    OWNED(text_builder) cause = {0};
     char at[CLOCK_RFC3339_BYTES];
     int64_t left_ms = expires_ms - (int64_t)clock_wall_ms();
+    bool is_client = connector != NULL;
     clock_format_rfc3339(expires_ms, at);
+    if (is_client) text_append_format(&cause, "connector %s, ", connector);
+    text_append_cstr(&cause, at);
     if (left_ms <= 0)
-        add_finding(d, FOUND_CERTIFICATE_EXPIRED, name, at);
+        add_finding(d, is_client ? FOUND_CLIENT_CERTIFICATE_EXPIRED : FOUND_CERTIFICATE_EXPIRED, node, cause.data);
     else if (left_ms < CERTIFICATE_DAYS * INT64_C(86400000))
-        add_finding(d, FOUND_CERTIFICATE_EXPIRING, name, at);
+        add_finding(d, is_client ? FOUND_CLIENT_CERTIFICATE_EXPIRING : FOUND_CERTIFICATE_EXPIRING, node, cause.data);
 }
 
 static void check_disk(struct doctor *d, const char *name, double free_bytes)
@@ -126,7 +131,9 @@ static bool check_node(struct doctor *d, const struct json *node)
     uint64_t number;
     text_append_format(&name, "%s %s", json_text_or(node, "role", ""), json_text_or(node, "id", ""));
     if (json_as_u64(json_get(node, "certificate_expires_ms"), &number) == 0)
-        check_certificate(d, name.data, (int64_t)number);
+        check_certificate(d, name.data, NULL, (int64_t)number);
+    for (const struct json *c = json_first(json_get(node, "client_certificates")); c != NULL; c = json_next(c))
+        check_certificate(d, name.data, json_text_or(c, "connector", ""), (int64_t)json_u64_or(c, "expires_ms", 0));
     if (json_as_u64(json_get(node, "disk_free_bytes"), &number) == 0) check_disk(d, name.data, (double)number);
     if (json_bool_or(node, "log_damaged", false)) add_finding(d, FOUND_LOG_DAMAGED, name.data, NULL);
     if (error != NULL) map_put_cstr(&d->unexamined, name.data, d);

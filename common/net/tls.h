@@ -37,6 +37,8 @@ uint64_t tls_context_expires_ms(struct tls_context *context);
  * If `host` is NULL, any subject alternative name is enough. */
 bool tls_is_server_certificate(const char *path, const char *host);
 
+/* Returns the expiry of the first certificate in a PEM file in Unix milliseconds, or 0 if it cannot be read. */
+uint64_t tls_certificate_expires_ms(const char *path);
 /* Appends the certificate's first DNS name that has no wildcard. Returns false if there is none. */
 bool tls_append_certificate_name(const char *path, struct text_builder *out);
 /* Makes the contexts that use this certificate file accept a peer with the same certificate, whatever its issuer,

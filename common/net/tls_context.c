@@ -155,10 +155,9 @@ static int verify_or_recognize(X509_STORE_CTX *store, void *ssl)
     return X509_cmp(X509_STORE_CTX_get0_cert(store), SSL_CTX_get0_certificate(ssl)) == 0 ? 1 : X509_verify_cert(store);
 }
 
-/* Returns the expiry of the local certificate in Unix milliseconds, or 0 if there is none. */
-static uint64_t expiry_of(const SSL_CTX *ssl)
+/* Returns the expiry in Unix milliseconds, or 0 if `certificate` is NULL. */
+static uint64_t expiry_of(const X509 *certificate)
 {
-    const X509 *certificate = SSL_CTX_get0_certificate(ssl);
     struct tm not_after;
     if (certificate == NULL || ASN1_TIME_to_tm(X509_get0_notAfter(certificate), &not_after) != 1) return 0;
     time_t seconds = timegm(&not_after);
@@ -232,7 +231,7 @@ static void activate(struct tls_context *context, SSL_CTX *ssl)
     SSL_CTX_free(context->ssl); /* The SSL_CTX is reference-counted, so existing sessions can still use it. */
     context->ssl = ssl;
     apply_alpn(context);
-    context->expires_ms = expiry_of(ssl);
+    context->expires_ms = expiry_of(SSL_CTX_get0_certificate(ssl));
     context->is_expiry_logged = false;
 }
 
@@ -289,7 +288,7 @@ static void reload(struct tls_context *context)
 {
     const char *why = "the certificate has expired";
     SSL_CTX *ssl = read_files(context, &why);
-    if (ssl == NULL || is_expired(expiry_of(ssl))) {
+    if (ssl == NULL || is_expired(expiry_of(SSL_CTX_get0_certificate(ssl)))) {
         log_event(EVENT_CERTIFICATE_REFUSED, "file=%s why=%s", log_quote(path_for_log(context)), log_quote(why));
         SSL_CTX_free(ssl);
         return;
@@ -328,6 +327,16 @@ static X509 *read_certificate(const char *path)
     X509 *certificate = file == NULL ? NULL : PEM_read_bio_X509(file, NULL, refuse_password, NULL);
     BIO_free(file);
     return certificate;
+}
+
+uint64_t tls_certificate_expires_ms(const char *path)
+{
+    OWNED(text_builder) ignored = {0};
+    X509 *certificate = file_check_credential("", path, &ignored) == 0 ? read_certificate(path) : NULL;
+    uint64_t expires_ms = expiry_of(certificate);
+    X509_free(certificate);
+    ERR_clear_error();
+    return expires_ms;
 }
 
 bool tls_append_certificate_name(const char *path, struct text_builder *out)

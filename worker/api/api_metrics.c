@@ -15,6 +15,14 @@ static void call_status(const struct call *call, struct worker_status *out)
 }
 
 /* ---- Health checks ---- */
+static void put_certificate(void *w, const char *connector, uint64_t expires_ms)
+{
+    json_begin_object(w);
+    json_field_cstr(w, "connector", connector);
+    json_field_u64(w, "expires_ms", expires_ms);
+    json_end_object(w);
+}
+
 void worker_api_health(struct call *call)
 {
     struct worker_status status;
@@ -31,6 +39,9 @@ void worker_api_health(struct call *call)
     json_field_object(w, "host");
     json_field_u64(w, "time_ms", clock_wall_ms());
     if (expires_ms != 0) json_field_u64(w, "certificate_expires_ms", expires_ms);
+    json_field_array(w, "client_certificates");
+    host_each_expiring_certificate(call->api->backend.host, put_certificate, w);
+    json_end_array(w);
     json_end_object(w);
     json_end_object(w);
     call_respond_json(call, 200);

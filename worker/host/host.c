@@ -45,6 +45,7 @@ static void host_free(struct host *host)
     send_windows_free(host->send_windows);
     MAP_EACH (at, &host->slots) slot_free(at->value);
     host_free_conditions(host);
+    certificate_scan_free(host->certificates);
     map_free(&host->slots);
     map_free(&host->rule_metric_names);
     copy_store_free(&host->copies);
@@ -99,6 +100,7 @@ static void on_timer(uv_timer_t *timer)
         slot_retry_prepare(at->value);
         slot_recheck_dependencies(at->value);
     }
+    host_scan_certificates(host);
     state_dir_poll();
     retry_journals(host);
     host_trim_histories(host);

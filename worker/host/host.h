@@ -198,6 +198,9 @@ bool host_get(struct host *host, const char *pipeline_id, struct host_view *out)
 uint32_t host_running_count(const struct host *host);
 /* Returns the counters summed over all runners since host_open, including closed ones. */
 struct host_counts host_totals(struct host *host);
+/* Calls `fn` for each connector whose client certificate expires soon or has expired, as of a few seconds ago. */
+void host_each_expiring_certificate(const struct host *host,
+                                    void (*fn)(void *arg, const char *connector, uint64_t expires_ms), void *arg);
 /* Updates the perun_pipeline_* metrics. Call before rendering them. */
 void host_collect_metrics(struct host *host);
 

@@ -63,6 +63,8 @@ struct host {
     struct copy_store copies;
     struct map histories; /* The downloads in progress. See host_history.c. */
     uint64_t next_trim_ms; /* Monotonic time, or UINT64_MAX while the histories are being trimmed. */
+    struct certificate_scan *certificates; /* The last finished scan, or NULL. See host_certificates.c. */
+    uint64_t next_scan_ms; /* Monotonic time, or UINT64_MAX during a scan. */
     struct list exports; /* See host_export.c. */
     uv_timer_t timer; /* Retries the journals that cannot be read, trims the histories and ends idle exports. */
     uint32_t jobs; /* Queued or running asynchronous jobs, which delay host_close. */
@@ -280,6 +282,10 @@ const char *dependencies_error(const struct dependencies *all); /* Names those t
 void dependencies_free(struct dependencies *all); /* Accepts NULL. */
 void slot_set_dependencies(struct pipeline_slot *slot, struct dependencies *all); /* Takes `all`, which may be NULL. */
 void slot_recheck_dependencies(struct pipeline_slot *slot); /* Starts a check if one is due, and reports any change. */
+
+/* ---- host_certificates.c ---- */
+void host_scan_certificates(struct host *host); /* Starts a scan if one is due. */
+void certificate_scan_free(struct certificate_scan *all); /* Accepts NULL. */
 
 /* host_preflight.c */
 /* Calls slot_replace_now once a carrier's wider filters are probed, and the coordinators permit the start. */

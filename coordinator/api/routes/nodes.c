@@ -40,6 +40,9 @@ static void put_report(struct json_writer *w, const struct target *target, const
         if (json_is(json_get(host, numbers[i]), JSON_NUMBER))
             json_field_u64(w, numbers[i], json_u64_or(host, numbers[i], 0));
     if (json_bool_or(host, "log_damaged", false)) json_field_bool(w, "log_damaged", true);
+    if (json_count(json_get(host, "client_certificates")) == 0) return;
+    json_put_key(w, "client_certificates");
+    json_put_value(w, json_get(host, "client_certificates"));
 }
 
 static void put_node(const struct target *target, const struct http_response *response)

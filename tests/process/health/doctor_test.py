@@ -4,11 +4,13 @@ import os
 import re
 import subprocess
 
+from tests.harness.certificates import create_ca, openssl
 from tests.harness.cluster import Cluster, binary
 from tests.harness.filters import deploy_filters, filter_program
 from tests.harness.load import Source
 from tests.harness.preload import rewindable_clock
 from tests.harness.process import TIMEOUT_S_MIN, ROOT, Process, free_port, on_small_disk, wait_until
+from tests.process.cluster.audit_test import VIEWER, keyed_cluster
 from tests.process.cluster.tls_test import folder  # noqa: F401 (pytest fixture)
 
 WINDOW = 'stream W = SensorReading.from(mq, topic: "in/0").window(50).aggregate(n: count()).to(mq, topic: "out")\n'
@@ -294,6 +296,28 @@ def test_expiring_certificate_is_reported(folder):  # noqa: F811
     assert set(found["certificate_expiring"]["subjects"]) == {"coordinator 1", "worker w1"}
     worker.stop()
     process.stop()
+
+
+def test_expiring_client_certificate_is_reported_to_a_viewer_until_it_is_renewed(tmp_path):
+    def issue(days):
+        openssl(tmp_path, "x509", "-in", "client.crt", "-signkey", "client.key", "-days", days, "-out", "new.crt")
+        (tmp_path / "new.crt").rename(tmp_path / "client.crt")
+
+    create_ca(tmp_path)
+    with keyed_cluster(tmp_path, coordinators=1, workers=1) as cluster:
+        files = {"cert_file": str(tmp_path / "client.crt"), "key_file": str(tmp_path / "client.key")}
+        cluster.add_connector("hook", "http", {"url": "https://127.0.0.1:9/secret-path", **files})
+        spec = {"pipelines": [{"name": "p", "source": "stream S = timer(1h).emit(n: 1).to(hook)"}]}
+        cluster.api().put("pipeline-groups/g?wait=0&skip_check=true", spec).require_success()
+        found = wait_for(cluster.peer_urls, "client_certificate_expiring", key=VIEWER)[1]["client_certificate_expiring"]
+        assert (found["level"], found["subjects"]) == ("warning", ["worker w1"]) and "connector hook" in found["cause"]
+        assert str(tmp_path) not in cluster.workers[0].api.get("/health").body.decode() + str(found)
+        issue(90)
+        wait_until(
+            lambda: "client_cert" not in str(findings(cluster.peer_urls, key=VIEWER)), 60, "the renewal", every=1
+        )
+        issue(0)
+        wait_for(cluster.peer_urls, "client_certificate_expired", key=VIEWER)
 
 
 def test_low_disk_space_is_reported(tmp_path):
