@@ -26,7 +26,8 @@ def causes_of(c):
 def table_row(c):
     name = f"[`{c.name}`](../operations/runbooks.md#{c.alert.lower()})" if c.alert else f"`{c.name}`"
     causes = "<br>".join(f"{sentence(cause.problem)[:-1]} ({cause.kind.lower()})." for cause in causes_of(c))
-    return f"| {name} | {c.severity.lower()} | {causes} |\n"
+    severity = "info or degraded" if c.severity == "INFO" and c.alert else c.severity.lower()
+    return f"| {name} | {severity} | {causes} |\n"
 
 
 def alert_rule(c):
@@ -41,6 +42,7 @@ def alert_rule(c):
     has_minor_causes = c.name in ("inputs_ahead", "inputs_rejected", "field_mismatch")  # See condition_is_minor.
     selector = f'type="{c.name}"' + (',severity="degraded"' if has_minor_causes else "")
     summary = c.problem if len(causes_of(c)) == 1 else f"{c.name}; `perun doctor` shows the cause"
+    selector = f'type="{c.name}"' + (',severity="degraded"' if c.severity == "INFO" else "")
     return f"""\
       - alert: {c.alert}
         expr: max by ({labels}) (perun_cluster_condition{{{selector}}}) > 0
@@ -76,7 +78,7 @@ def runbook(c):
 
 
 def symptom(c):
-    return "has lost data" if c.kind == "LOSS" else f"is {c.severity.lower()}"
+    return "has lost data" if c.kind == "LOSS" else "is failing" if c.severity == "FAILING" else "is degraded"
 
 
 def runbooks():

@@ -321,3 +321,17 @@ groups:
         annotations:
           summary: "connector {{ $labels.connector }}: the broker dropped messages while a pipeline was busy, paused or not running."
           runbook: docs/operations/runbooks.md#perunbrokerdrops
+      - alert: PerunRestoreWaiting
+        expr: max by (group, pipeline) (perun_cluster_condition{type="restoring",severity="degraded"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline is being restored from a backup."
+          runbook: docs/operations/runbooks.md#perunrestorewaiting
+      - alert: PerunInputsUnrouted
+        expr: max by (group, pipeline) (perun_cluster_condition{type="inputs_unrouted",severity="degraded"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: inputs_unrouted; `perun doctor` shows the cause."
+          runbook: docs/operations/runbooks.md#peruninputsunrouted

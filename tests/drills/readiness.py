@@ -28,6 +28,7 @@ EVIDENCE = {
     "PerunStandbyBlocked": "tests/process/state/standby_dependencies_test.py",
     "PerunFileNotApplied": "tests/process/cli/run_test.py",
     "PerunKeysNeedAttention": "tests/process/cluster/keys_test.py",
+    "PerunRestoreWaiting": "tests/unit/coordinator/control/health_test.c",
     "PerunStateLost": "D-M02",
     "PerunInputGaps": "D-B04 D-B02",
 }

@@ -298,6 +298,7 @@ static uint32_t conditions_hash(const struct control *control, const struct api 
         health_of_instance(control, entry->value, wall_ms, &health);
         for (int type = 0; type < CONDITION_TYPES; type++) is_present[type] = health.conditions[type].is_present;
         hash = bytes_hash(hash, is_present, sizeof is_present);
+        hash = bytes_hash(hash, &health.worst, sizeof health.worst);
     }
     return (uint32_t)hash;
 }

@@ -133,20 +133,23 @@ static void put_condition(struct json_writer *w, enum condition_type type, const
     json_field_cstr(w, "impact", def.impact);
     json_field_cstr(w, "fix", condition->fix != NULL ? condition->fix : text_builder_cstr(&fix));
     json_field_bool(w, "acknowledgeable", def.kind != CONDITION_KIND_ONGOING);
-    field_or_null(w, "alert", def.alert);
+    field_or_null(w, "alert", health_severity(type, condition) == SEVERITY_INFO ? "" : def.alert);
 }
 
 void view_conditions(struct json_writer *w, const struct instance *instance, const struct instance_health *health)
 {
-    for (enum condition_type type = 0; type < CONDITION_TYPES; type++) {
-        if (!health->conditions[type].is_present) continue;
-        json_begin_object(w);
-        json_field_cstr(w, "type", condition_def(type).name);
-        json_field_cstr(w, "group", instance->group->name);
-        json_field_cstr(w, "pipeline", instance->name);
-        put_condition(w, type, &health->conditions[type], instance);
-        json_end_object(w);
-    }
+    /* Clients expect the most severe condition first. */
+    for (enum severity severity = SEVERITIES; severity-- > 0;)
+        for (enum condition_type type = 0; type < CONDITION_TYPES; type++) {
+            const struct health_condition *condition = &health->conditions[type];
+            if (!condition->is_present || health_severity(type, condition) != severity) continue;
+            json_begin_object(w);
+            json_field_cstr(w, "type", condition_def(type).name);
+            json_field_cstr(w, "group", instance->group->name);
+            json_field_cstr(w, "pipeline", instance->name);
+            put_condition(w, type, condition, instance);
+            json_end_object(w);
+        }
 }
 
 enum severity view_connector_conditions(struct json_writer *w, const struct control *control)
@@ -188,7 +191,8 @@ enum severity view_file_conditions(struct json_writer *w, const struct api *api)
         json_field_cstr(w, "group", NULL);
         json_field_cstr(w, "pipeline", NULL);
         json_field_cstr(w, "file", c->file);
-        put_condition(w, c->type, &(struct health_condition){true, c->since_ms, 0, c->cause, c->fix, false}, NULL);
+        put_condition(w, c->type, &(struct health_condition){.since_ms = c->since_ms, .cause = c->cause, .fix = c->fix},
+                      NULL);
         json_end_object(w);
     }
     return worst;

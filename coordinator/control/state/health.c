@@ -11,6 +11,7 @@
 #define UPDATE_MS 5000u /* A new count or cause of a visible condition is committed at most once per period. */
 #define START_GRACE_MS 10000u
 #define RESTORE_GRACE_MS 180000u /* Exceeds the default wait for state. */
+#define RESTORE_WAIT_MS 15000u /* A restore that waits for a worker this long is degraded. */
 #define STANDBY_GRACE_MS 3000u
 #define SYNC_GRACE_MS 15000u /* Time without an in-sync standby, over all attempts, that degrades a pipeline. */
 #define FAILURE_FIX "correct that problem, for example by freeing disk space, or start another worker"
@@ -146,7 +147,7 @@ static void add(struct instance_health *health, enum condition_type type, uint64
     health->conditions[type] = (struct health_condition){.is_present = true, .since_ms = since_ms, .cause = cause};
 }
 
-/* True while the instance waits for its state as expected after a restore, so that no action is needed. */
+/* True while the instance waits for its state as expected after a restore, so that it is not failing. */
 static bool is_restoring(const struct control *c, const struct instance *instance, uint64_t wall_ms)
 {
     const struct instance *host = instance_host(instance);
@@ -265,7 +266,6 @@ static void excuse_expected_types(struct instance_health *health, const struct i
     struct text expected, rest, dropped = text_of(ignored->cause), stream = {0}, type;
     if (!ignored->is_present) return;
     ignored->is_present = false;
-    if (health->conditions[CONDITION_INPUTS_UNROUTED].is_present) return;
     if (!text_cut(text_of(instance_outline(instance)), '\n', &expected, &rest)) return;
     while (!ignored->is_present && next_type(&dropped, &stream, &type))
         ignored->is_present = !is_expected_type(expected, stream, type);
@@ -273,6 +273,7 @@ static void excuse_expected_types(struct instance_health *health, const struct i
     snprintf(health->ignored, sizeof health->ignored, "stream %.*s drops messages of the type %.*s", TEXT_ARGS(stream),
              TEXT_ARGS(type));
     ignored->cause = health->ignored;
+    ignored->needs_action = true;
 }
 
 /* A pipeline that cannot run on its own worker either has a more severe condition for that. */
@@ -285,6 +286,7 @@ static void add_blocked_standby(struct instance_health *health, const struct ins
 
 enum severity health_severity(enum condition_type type, const struct health_condition *condition)
 {
+    if (condition->needs_action) return SEVERITY_DEGRADED;
     return condition->is_minor ? SEVERITY_INFO : condition_def(type).severity;
 }
 
@@ -297,13 +299,13 @@ void health_of_instance(const struct control *c, const struct instance *instance
         const struct condition_record *record = &instance->conditions.items[i];
         /* A worker reports a recurring condition again only after a further occurrence. */
         uint64_t span_ms = record->reported_ms > record->since_ms ? record->reported_ms - record->since_ms : 0;
-        bool is_minor = condition_is_minor(record->type, record->count, span_ms, record->fix);
-        out->conditions[record->type] = (struct health_condition){health_is_present(record, epoch, wall_ms),
-                                                                  record->since_ms,
-                                                                  record->count,
-                                                                  record->cause,
-                                                                  record->fix,
-                                                                  is_minor};
+        out->conditions[record->type] =
+            (struct health_condition){.is_present = health_is_present(record, epoch, wall_ms),
+                                      .since_ms = record->since_ms,
+                                      .count = record->count,
+                                      .cause = record->cause,
+                                      .fix = record->fix,
+                                      .is_minor = condition_is_minor(record->type, record->count, span_ms, record->fix)};
     }
     if (instance->deletion == DELETION_STARTED) add(out, CONDITION_DELETING, instance->group->updated_at_ms, NULL);
     keep_vanished_field(out, instance);
@@ -313,6 +315,8 @@ void health_of_instance(const struct control *c, const struct instance *instance
     /* The worker's own report of a backlog takes a few seconds to arrive, but has the details. */
     if (placement != CONDITION_TYPES && (placement != CONDITION_SINK_BACKLOG || !out->conditions[placement].is_present))
         add(out, placement, instance->since_ms, reason != NULL ? reason : instance->logged_error);
+    if (placement == CONDITION_RESTORING)
+        out->conditions[placement].needs_action = wall_ms >= instance_host(instance)->since_ms + RESTORE_WAIT_MS;
     out->conditions[CONDITION_SINK_BACKLOG].is_present &=
         placement != CONDITION_CONNECTOR_DOWN && !out->conditions[CONDITION_BUFFER_FULL].is_present;
     if (placement == CONDITION_TYPES && instance_awaits_predecessors(instance, epoch))

@@ -11,6 +11,7 @@ struct health_condition { /* The strings are valid until the next apply. */
     const char *cause; /* May be NULL. */
     const char *fix; /* NULL selects the fix in conditions.def. */
     bool is_minor; /* See condition_is_minor. */
+    bool needs_action; /* The condition is degraded, although conditions.def lists it as information. */
 };
 
 struct instance_health {

@@ -14,6 +14,7 @@ PACKS = 'Pack.from(plant, topic: "line/+")'
 RULES = {
     "weight": f"stream Weight = {PACKS}.partition_by(topic(1)).window(1h).aggregate(grams: avg(grams))",
     "metal": 'stream Metal = MetalFound.from(plant, topic: "line/+").aggregate(n: count())',  # A rare event.
+    "alive": 'stream Alive = Heartbeat.from(plant, topic: "line/+").aggregate(n: count())',
     "recall": f'stream Lots = Lot.from(plant, topic: "lots/+")\nstream Hit = {PACKS}.lookup(Lots, lot).where(Lots.bad)',
     "fault": f"stream Fault = {PACKS}.where(fault > 0)",  # The field is optional, and resembles `faults`.
     "orders": f"stream Orders = {PACKS}.partition_by(order).window(1h).aggregate(n: count())",  # So is this key.

@@ -241,13 +241,16 @@ def rejected_at_a_limit(rule):
 def unrouted(rule):
     rule.deploy(FROM + TO)
     rule.publish({"event_type": "Other"})
+    rule.expect("inputs_ignored", "type Other", severity="DEGRADED")
+    worst = rule.placement()["conditions"][0]
+    assert (worst["severity"], worst["alert"]) == ("degraded", "PerunInputsUnrouted")
+    assert "type: null" in worst["fix"] and 'type: "event_type"' in worst["fix"]
+    rule.deploy(FROM.replace(")", ', type: "event_type")') + TO)
+    rule.expect_cleared("inputs_ignored")
+    rule.publish({"event_type": "Other"})
     rule.expect("inputs_unrouted", "but received Other")
     rule.publish({"event_type": "E"})
     rule.expect_cleared("inputs_unrouted")
-    rule.expect("inputs_ignored", "type Other")
-    rule.assert_never_unhealthy()
-    rule.deploy(FROM.replace(")", ', type: "event_type")') + TO)
-    rule.expect_cleared("inputs_ignored")
 
 
 @scenario

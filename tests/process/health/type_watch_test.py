@@ -41,6 +41,9 @@ def test_only_types_that_the_group_does_not_read_are_reported():
             wait_until(lambda: reported() == expected, 60, "the conditions", every=0.5)
         finally:
             assert reported() == expected
+        health = {group: scene.api.get(f"pipeline-groups/{group}").json["health"] for group in GROUPS}
+        assert {group for group in GROUPS if health[group] != "healthy"} == set(expected)
         deploy("alone", GROUPS["any-type"][0])
-        del expected["alone"]
+        deploy("other-topic", GROUPS["any-type"][0])
+        del expected["alone"], expected["other-topic"]
         assert reported() == expected

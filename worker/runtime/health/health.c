@@ -393,6 +393,7 @@ static void check_streams(struct runner *runner)
             continue;
         }
         OWNED(text_builder) fix = {0};
+        text_append_cstr(&fix, "unless the expected type is rare, ");
         program_append_type_fix(&fix, source.stream, source.received);
         condition_observe(runner, CONDITION_INPUTS_UNROUTED, text_builder_cstr(&fix),
                           "stream %.*s expects %.*s on %.*s, but received %.*s", TEXT_ARGS(source.stream),

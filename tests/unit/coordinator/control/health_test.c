@@ -1,6 +1,8 @@
 /* Tests how reported conditions are stored, acknowledged and carried across epochs and snapshots. */
 #include <stdio.h>
 
+#include "common/base/mem.h"
+#include "coordinator/control/apply/new_cluster.h"
 #include "coordinator/control/state/health.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
@@ -157,6 +159,39 @@ TEST(the_causes_of_a_condition_are_stored_by_key_and_counted_separately)
     cmd->conditions_acknowledged.type = command_text(cmd, TEXT("inputs_lost"));
     CHECK_INT(world_apply(&w, cmd), 0);
     CHECK(!condition(&w, CONDITION_INPUTS_LOST).is_present && !condition(&w, CONDITION_POSITION_RESET).is_present);
+    world_free(&w);
+}
+
+TEST(a_vanished_field_stays_degraded_on_a_worker_that_has_never_seen_it)
+{
+    struct world w;
+    CHECK(start(&w) && report(&w, CONDITION_FIELD_MISMATCH, 1, 1, 0) == 0);
+    CHECK(world_lose(&w, "w1") == 0 && world_run(&w) > 0);
+    world_settle(&w);
+    w.wall_ms += 15000;
+    CHECK(!condition(&w, CONDITION_FIELD_MISMATCH).is_present && report(&w, CONDITION_FIELD_MISSING, 2, 1, 0) == 0);
+    CHECK(condition(&w, CONDITION_FIELD_MISMATCH).is_present && !condition(&w, CONDITION_FIELD_MISSING).is_present);
+    world_free(&w);
+}
+
+TEST(a_restore_is_degraded_once_it_has_waited_15_s_for_a_worker)
+{
+    struct world w;
+    struct instance_health health;
+    CHECK(start(&w) && world_report_primary(&w, "p0", 0, 0) == 0);
+    struct instance *instance = world_instance(&w, "p0");
+    mem_replace(&w.control->cluster_id, "original");
+    control_move_to_new_cluster(w.control, "restored", w.wall_ms);
+    instance->copies.backup.parts = 1;
+    w.index++;
+    world_advance(&w, 3600000); /* The wait begins when the restored cluster starts. */
+    CHECK(world_run(&w) > 0);
+    health_of_instance(w.control, instance, w.wall_ms + 14999, &health);
+    CHECK(health.conditions[CONDITION_RESTORING].is_present && health.worst == SEVERITY_INFO);
+    health_of_instance(w.control, instance, w.wall_ms + 15000, &health);
+    CHECK(health.conditions[CONDITION_RESTORING].is_present && health.worst == SEVERITY_DEGRADED);
+    health_of_instance(w.control, instance, w.wall_ms + 180000, &health);
+    CHECK(health.conditions[CONDITION_WAITING_FOR_STATE].is_present && health.worst == SEVERITY_FAILING);
     world_free(&w);
 }
 
