@@ -3,6 +3,7 @@
 
 #include "common/base/mem.h"
 #include "common/engine/diagnose/cell_view.h"
+#include "common/engine/diagnose/stuck_alarms.h"
 #include "common/engine/time/ordering.h"
 
 #define STEPS_PER_REQUEST 10u /* The work of scheduling one test, in evaluation steps. */
@@ -333,8 +334,12 @@ static struct cell *test_event(struct pipeline *p, struct stage *stage, struct c
     int64_t rows_ms = p->current.window_end_ms != STORE_NEVER ? p->current.window_end_ms - 1
                                                               : clock_later(p->vm.now_ms, stage->now_ms);
     struct alarm_verdict verdict = alarm_condition_test(p, stage, cell, event, rows_ms);
-    struct blind_keys *blind = &((struct alarm_context *)stage->context)->blind;
-    blind_keys_note(blind, p->current.key, stage->store.seed, !verdict.is_blind);
+    struct alarm_context *context = stage->context;
+    blind_keys_note(&context->blind, p->current.key, stage->store.seed, !verdict.is_blind);
+    if (UNLIKELY(is_active && verdict.leaves == PROGRAM_UNKNOWN))
+        stuck_alarms_note(p, stage, event);
+    else
+        blind_keys_note(&context->stuck, p->current.key, stage->store.seed, true);
     bool is_doubtful = is_active && verdict.when != PROGRAM_TRUE && lacks_events(p, stage);
     if (!stage_accepts_event(p, stage)) {
         explain(stage, "the condition exceeded a limit");
@@ -607,6 +612,7 @@ static void open_alarm(struct stage *stage, struct store_layout *layout)
 static void close_alarm(struct stage *stage)
 {
     blind_keys_free(&((struct alarm_context *)stage->context)->blind);
+    blind_keys_free(&((struct alarm_context *)stage->context)->stuck);
     alarm_condition_close(stage);
     free(stage->context);
 }

@@ -75,6 +75,8 @@ struct alarm_context { /* The context of the stage. */
     struct alarm_plot *plot; /* NULL except in a replay. */
     struct vm_held terms[PROGRAM_ALARM_TERMS_MAX]; /* Scratch space, and the result of alarm_terms_read(). */
     struct blind_keys blind;
+    struct blind_keys stuck; /* See diagnose/stuck_alarms.h. */
+    uint32_t missing_terms; /* The terms that the events of the stuck keys lacked, as a bit set. */
     /* The held parts during a test. `fresh` has only the values of the current event. */
     struct vm_held *held, *fresh;
     bool *is_replaced; /* For each held part, true if the current test has a new value. */

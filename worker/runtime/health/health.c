@@ -6,6 +6,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/engine/diagnose/field_watch.h"
+#include "common/engine/diagnose/stuck_alarms.h"
 #include "common/engine/diagnose/type_watch.h"
 #include "common/engine/diagnose/value_watch.h"
 #include "common/engine/operators/tables.h"
@@ -438,6 +439,17 @@ static void check_aliases(struct runner *runner)
                           "%s", text_builder_cstr(&cause));
 }
 
+static void check_stuck_alarms(struct runner *runner)
+{
+    OWNED(text_builder) alarm = {0};
+    if (runner->data->is_paused || !stuck_alarms_describe(runner->pipeline, &alarm)) return;
+    condition_observe(runner, CONDITION_FIELD_MISMATCH,
+                      "give the optional parts of the condition a default with `?? false` or `?? true`, as in "
+                      "`(smoke ?? false) or ((temp > 80) ?? false)`; if a device sends its fields in separate "
+                      "messages, read them with latest() instead",
+                      "%s", text_builder_cstr(&alarm));
+}
+
 static void check_fields(struct runner *runner)
 {
     static const enum condition_type types[FIELD_PROBLEMS] = {[FIELD_VANISHED] = CONDITION_FIELD_MISMATCH,
@@ -664,6 +676,7 @@ static void on_check(uv_timer_t *timer)
     check_usable(runner, now);
     if (!runner->is_carrier) check_silence(runner);
     check_fields(runner);
+    check_stuck_alarms(runner);
     check_aliases(runner);
     check_mistyped(runner);
     check_future_events(runner);
