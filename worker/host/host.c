@@ -46,6 +46,7 @@ static void host_free(struct host *host)
     MAP_EACH (at, &host->slots) slot_free(at->value);
     host_free_conditions(host);
     certificate_scan_free(host->certificates);
+    host_fields_close(host);
     map_free(&host->slots);
     map_free(&host->rule_metric_names);
     copy_store_free(&host->copies);
@@ -104,6 +105,7 @@ static void on_timer(uv_timer_t *timer)
     state_dir_poll();
     retry_journals(host);
     host_trim_histories(host);
+    host_fields_poll(host);
     host_expire_exports(host, clock_monotonic_ms());
 }
 /* A journal that is not found would be replaced, so the worker must not start with an incomplete list. */
@@ -145,6 +147,7 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
         return rc;
     }
     host_builder_open(host);
+    host_fields_open(host);
     (void)uv_timer_init(control_loop, &host->timer);
     (void)uv_timer_start(&host->timer, on_timer, TIMER_MS, TIMER_MS);
     *out = host;
@@ -253,6 +256,7 @@ static struct runner *slot_take_next(struct pipeline_slot *slot, struct slot_met
     slot_metrics_create(host->metrics, metrics, runner);
     runner->tail = slot->tail;
     runner_set_brokers(runner, slot->brokers);
+    host_load_field_history(host, runner);
     runner->handoff.is_paused = runner->status.is_paused = slot->is_group_paused;
     runner->handoff.cleared_before = slot->origin.cleared_before;
     /* A log repeats the inputs that an old copy lacks. */

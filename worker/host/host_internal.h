@@ -24,6 +24,14 @@ struct host_builder { /* See host_build.c. */
     uv_work_t warm_up;
     void (*on_closed)(struct host *host);
 };
+struct field_store { /* See host_fields.c. The times are monotonic. */
+    struct map entries;
+    uint64_t written_ms; /* The end of the last write. */
+    uint64_t delay_ms; /* From written_ms until the next write, or 0 if the file is up to date. */
+    uv_work_t work;
+    struct bytes_buffer content; /* Empty unless a write is in progress. */
+    bool has_failed; /* The result of that write. */
+};
 /* The status of a slot's highest epoch. slot.c lists the transitions. */
 enum slot_phase {
     SLOT_STOPPED, /* Sessions and state remain for the next owner. */
@@ -61,6 +69,7 @@ struct host {
     const char **client_ids; /* Scratch space for host_view.client_ids. */
     struct host_builder builder;
     struct copy_store copies;
+    struct field_store fields;
     struct map histories; /* The downloads in progress. See host_history.c. */
     uint64_t next_trim_ms; /* Monotonic time, or UINT64_MAX while the histories are being trimmed. */
     struct certificate_scan *certificates; /* The last finished scan, or NULL. See host_certificates.c. */
@@ -375,6 +384,13 @@ void host_counts_add(struct host_counts *sum, const struct host_counts *counts);
 /* host_inject.c */
 /* Gets the running runner. Returns ERR_NOT_FOUND for an unknown pipeline and ERR_BUSY if it is not running. */
 int host_find_running(const struct host *host, const char *pipeline_id, struct runner **out);
+
+/* host_fields.c */
+void host_fields_open(struct host *host);
+void host_fields_poll(struct host *host);
+void host_fields_close(struct host *host); /* Blocks until the file is written. No job may be running. */
+void host_load_field_history(struct host *host, struct runner *runner); /* Sets runner->handoff.field_history. */
+void host_on_field_history(struct host *host, const struct runner_report *report);
 
 /* host_history.c */
 void host_trim_histories(struct host *host);

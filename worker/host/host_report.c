@@ -224,6 +224,7 @@ void host_on_report(struct thread_task *task)
     case REPORT_RESUMED: on_pause_changed(slot, report); break;
     case REPORT_CONDITION:
     case REPORT_CONDITION_CLEARED: host_on_condition(slot->host, report); break;
+    case REPORT_FIELD_HISTORY: host_on_field_history(slot->host, report); break;
     case REPORT_BACKLOGS: on_backlogs(report); break;
     case REPORT_CONVERTING: report->runner->status.is_converting = true; break;
     case REPORT_STALLED:

@@ -36,6 +36,8 @@ enum report_kind {
     /* `condition` appeared or changed. `number` is its count. `text` has the cause and the fix, one per line. */
     REPORT_CONDITION,
     REPORT_CONDITION_CLEARED, /* Sets `condition` and `number`. */
+    /* `text` is the result of field_watch_save. `number` is 1 if the digest has changed. */
+    REPORT_FIELD_HISTORY,
     REPORT_BACKLOGS, /* `backlogs` replaces the previous list. */
     REPORT_CONVERTING, /* The engine has no state until REPORT_CONVERTED. */
     /* The engine has the state of the previous runner. Unless `text` is empty, it describes what was discarded. */

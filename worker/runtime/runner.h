@@ -159,6 +159,7 @@ struct runner_handoff {
     bool has_started; /* For a member. An earlier epoch has run, so the retained messages are not fetched again. */
     /* A snapshot that a member imports when it opens, or that it has exported with REPORT_CLOSED. Usually empty. */
     struct bytes_buffer state;
+    struct bytes_buffer field_history; /* For field_watch_restore. May be empty. */
 };
 
 struct runner {

@@ -714,6 +714,7 @@ void runner_free(struct runner *runner)
     free(runner->handoff.members);
     free(runner->handoff.output_readers);
     bytes_buffer_free(&runner->handoff.state);
+    bytes_buffer_free(&runner->handoff.field_history);
     if (runner->dead_letters != NULL)
         for (uint32_t i = 0; i < runner->program->connectors_count; i++) free(runner->dead_letters[i].topic);
     free(runner->dead_letters);

@@ -58,7 +58,12 @@ void cadence_excuse(struct cadence *cadence, uint64_t now_ms)
     cadence->last_ms = now_ms;
 }
 
+bool cadence_is_steady(const struct cadence *cadence)
+{
+    return cadence->steadiness >= STEADY;
+}
+
 bool cadence_is_overdue(const struct cadence *cadence, uint64_t now_ms)
 {
-    return cadence->steadiness >= STEADY && now_ms - cadence->last_ms >= (uint64_t)OVERDUE_MS << cadence->usual_classes;
+    return cadence_is_steady(cadence) && now_ms - cadence->last_ms >= (uint64_t)OVERDUE_MS << cadence->usual_classes;
 }

@@ -25,4 +25,5 @@ struct cadence { /* A zeroed struct is a series that starts at time 0. */
 void cadence_arrive(struct cadence *cadence, uint64_t now_ms, uint32_t weight);
 /* Discards the current gap, because it has a known cause. */
 void cadence_excuse(struct cadence *cadence, uint64_t now_ms);
+bool cadence_is_steady(const struct cadence *cadence);
 bool cadence_is_overdue(const struct cadence *cadence, uint64_t now_ms);

@@ -16,6 +16,8 @@
 #define SAMPLES_PER_WEIGHT 4u /* This many events that all have a field are as good evidence as one more period. */
 /* A field that was not yet steady counts as renamed if a similar one replaces it for this long. */
 #define LAPSED_MS 45000u
+/* The digest then ignores whether a field is optional, because a field near REGULAR_PERCENT would change it forever. */
+#define LEARNING_MS 900000u
 #define SEARCHED_BYTES_MAX 8192u
 #define COALESCE_DISTANCE_MAX 4u /* Instructions between an argument of coalesce() and the call. */
 #define FIELDS_MAX 64u /* Per source or table. */
@@ -324,6 +326,90 @@ void field_watch_offer_row(struct pipeline *p, uint32_t table, const struct valu
         examine(p, &rows->tables[table], text_builder_view(&rows->json), NULL);
     else
         rows->tables[table].samples_left--;
+}
+
+/* ---- History ---- */
+
+struct saved_field {
+    uint64_t id;
+    uint64_t now_ms; /* The time of the source's watch. */
+    uint64_t has_appeared;
+    uint64_t present_ms, absent_ms;
+    struct cadence cadence;
+};
+
+/* An edit that changes which messages the source accepts also changes the id. */
+static uint64_t field_id(const struct pipeline *p, const struct source *source, const struct watched_field *field)
+{
+    const struct program_from *from = source->from;
+    OWNED(text_builder) name = {0};
+    text_append_format(&name, "%.*s %d %.*s ", TEXT_ARGS(p->program->types[source->type].name),
+                       from->typing == PROGRAM_TYPING_DEFAULT, TEXT_ARGS(from->type_field));
+    field_watch_append_path(&name, field->path);
+    return SCHEMA_ID(source->id, from->format_id, text_hash(BYTES_HASH_SEED, text_builder_view(&name)));
+}
+
+void field_watch_save(const struct pipeline *p, struct bytes_buffer *out)
+{
+    for (const struct source *source = p->routes.sources; source < p->routes.sources + p->routes.sources_count;
+         source++) {
+        const struct field_watch *watch = &source->field_watch;
+        for (uint32_t i = 0; watch->now_ms > 0 && i < watch->count; i++) {
+            const struct watched_field *field = &watch->fields[i];
+            struct saved_field saved = {field_id(p, source, field), watch->now_ms,    field->has_appeared,
+                                        field->present_ms,          field->absent_ms, field->cadence};
+            bytes_buffer_append(out, &saved, sizeof saved);
+        }
+    }
+}
+
+static bool find_saved_field(struct bytes history, uint64_t id, struct saved_field *out)
+{
+    while (bytes_take(&history, out, sizeof *out))
+        if (out->id == id)
+            return out->cadence.last_ms <= out->now_ms && out->cadence.usual_classes <= CADENCE_PAUSE_CLASSES;
+    return false;
+}
+
+static void restore_source(const struct pipeline *p, struct source *source, struct bytes history)
+{
+    struct field_watch *watch = &source->field_watch;
+    struct saved_field saved;
+    for (uint32_t i = 0; watch->now_ms == 0 && i < watch->count; i++)
+        if (find_saved_field(history, field_id(p, source, &watch->fields[i]), &saved)) watch->now_ms = saved.now_ms;
+    for (uint32_t i = 0; i < watch->count; i++) {
+        struct watched_field *field = &watch->fields[i];
+        if (!find_saved_field(history, field_id(p, source, field), &saved) || saved.now_ms != watch->now_ms) {
+            cadence_excuse(&field->cadence, watch->now_ms); /* The field was not watched before. */
+            continue;
+        }
+        field->has_appeared = saved.has_appeared != 0;
+        field->present_ms = saved.present_ms;
+        field->absent_ms = saved.absent_ms;
+        field->cadence = saved.cadence;
+    }
+}
+
+void field_watch_restore(struct pipeline *p, struct bytes history)
+{
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) restore_source(p, &p->routes.sources[i], history);
+}
+
+uint64_t field_watch_digest(const struct pipeline *p)
+{
+    uint64_t digest = BYTES_HASH_SEED;
+    for (uint32_t s = 0; s < p->routes.sources_count; s++) {
+        const struct field_watch *watch = &p->routes.sources[s].field_watch;
+        for (uint32_t i = 0; i < watch->count; i++) {
+            const struct watched_field *field = &watch->fields[i];
+            bool is_new = field->present_ms + field->absent_ms < LEARNING_MS;
+            if (!field->has_appeared || !(is_new ? is_expected(field) : has_lapsed(watch, field))) continue;
+            uint32_t facts[] = {s, i, cadence_is_steady(&field->cadence), field->cadence.usual_classes,
+                                has_lapsed(watch, field)};
+            digest = bytes_hash(digest, facts, sizeof facts);
+        }
+    }
+    return digest;
 }
 
 /* ---- Reports ---- */

@@ -1,8 +1,9 @@
 /* Finds fields that a rule reads but that no event of their source, or no row of their lookup table, has, and fields
  * that have stopped appearing in a source's events. Only a sample of the events is examined. The results are not part
- * of the pipeline's state. */
+ * of the pipeline's state. What the sources' watches have learned can be saved separately, as the *field history*. */
 #pragma once
 
+#include "common/base/bytes.h"
 #include "common/base/text.h"
 
 struct pipeline;
@@ -44,5 +45,12 @@ void field_watch_offer_row(struct pipeline *p, uint32_t table, const struct valu
 bool field_watch_describe(const struct pipeline *p, enum field_problem problem, struct text_builder *out);
 /* True if the program expects lookups in this table to find nothing, because it tests them or supplies a default. */
 bool field_watch_is_table_optional(const struct program *program, struct text table);
+/* Appends the field history. It has no event data, and is empty until a period with events has ended. */
+void field_watch_save(const struct pipeline *p, struct bytes_buffer *out);
+/* Continues from a history, which may come from another version of the program. Ignores unknown and invalid records.
+ * Call it after the first field_watch_sample, and before the second. */
+void field_watch_restore(struct pipeline *p, struct bytes history);
+/* Returns a hash that changes when the history should be saved soon, as when a new field has become steady. */
+uint64_t field_watch_digest(const struct pipeline *p);
 void field_watch_close(struct pipeline *p);
 void field_watch_append_path(struct text_builder *out, const struct program_path *path);

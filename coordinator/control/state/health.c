@@ -211,7 +211,7 @@ static void add_standby(struct instance_health *health, const struct control *c,
     }
 }
 
-/* After a restart, a worker cannot distinguish a vanished field from one that never appeared. */
+/* A worker without the pipeline's field history cannot distinguish a vanished field from one that never appeared. */
 static void keep_vanished_field(struct instance_health *health, const struct instance *instance)
 {
     static const enum condition_type guesses[] = {CONDITION_FIELD_MISSPELLED, CONDITION_FIELD_MISSING};

@@ -249,6 +249,7 @@ def unrouted(rule):
     rule.expect_cleared("inputs_ignored")
     rule.publish({"event_type": "Other"})
     rule.expect("inputs_unrouted", "but received Other")
+    rule.assert_never_unhealthy()
     rule.publish({"event_type": "E"})
     rule.expect_cleared("inputs_unrouted")
 
@@ -286,12 +287,46 @@ def renamed_field(rule):
     rule.expect("inputs_rejected")  # A health check has seen the inputs.
     cause = "stream S reads `level`, but the events have `Level`"
     rule.expect("field_mismatch", cause, meanwhile=lambda: rule.publish({"Level": 50}), timeout_s=180)
-    rule.cli("reset-state", f"{rule.name}/p", "--yes")  # The new epoch has never seen the field.
-    rule.publish(*[{"Level": 50}] * 3)
-    wait_until(lambda: rule.has_logged("type=field_misspelled"), 60, "the guess", every=0.5)
-    rule.expect("field_mismatch", cause)
     rule.publish({"level": 50})
     rule.expect_cleared("field_mismatch")
+
+
+@scenario
+def renamed_during_a_crash(rule):
+    """The rule is also edited afterwards. A damaged file is set aside, and deleting the rule removes the file."""
+    cluster = rule.own_cluster(workers=1)
+    worker = cluster.workers[0]
+    file = cluster.folder / "perun-state" / worker.id / "field-history"
+    worker.kill()
+    file.write_bytes(b"damaged")
+    worker.start()
+    worker.process.wait_line("field_history_failed")
+    rule.deploy(f"{FROM}.alarm(when: level < 20){TO}")
+    assert file.with_suffix(".unreadable").read_bytes() == b"damaged"
+    wait_until(lambda: rule.publish(*[{"level": 50}] * 64) or file.exists(), 60, "the field history", every=0.5)
+    worker.kill()
+    worker.start()
+    rule.deploy(f"{FROM}.alarm(when: level < 30){TO}")
+    rule.expect("field_mismatch", "stream S reads `level`", meanwhile=lambda: rule.publish({"depth": 5}), timeout_s=180)
+    rule.deploy(f"{FROM}.alarm(when: depth < 30){TO}")
+    rule.expect_cleared("field_mismatch")
+    cluster.api().delete(rule.path).require_success()
+    wait_until(lambda: not file.exists(), 60, "the removal of the field history", every=0.5)
+
+
+@scenario
+def stuck_alarm(rule):
+    rule.deploy(f"{FROM}.partition_by(id).alarm(when: leak or smoke){TO}")
+    for end in "removal", "edit":
+        rule.publish({"id": 1, "leak": True}, *[{"id": 1, "leak": False}] * 10)
+        rule.expect("field_mismatch", "`when` is unknown for events without `smoke`")
+        assert "?? false" in rule.placement()["conditions"][0]["fix"]
+        if end == "removal":
+            (alarm,) = rule.cluster.api().get(f"alarms?group={rule.name}").json["alarms"]
+            rule.cluster.api().delete(f"alarms/{alarm['id']}").require_success()
+        else:
+            rule.deploy(f"{FROM}.partition_by(id).alarm(when: leak or (smoke ?? false)){TO}")
+        rule.expect_cleared("field_mismatch")
 
 
 @scenario

@@ -42,6 +42,7 @@
 #define FULL_WINDOW_MS (CHECK_MS / 2) /* Per check. */
 #define INVALID_STREAK 10u
 #define IGNORED_TYPE_CHECKS (600000u / CHECK_MS) /* How long a dropped event type is reported. */
+#define FIELD_HISTORY_CHECKS (60000u / CHECK_MS) /* Checks with inputs between reports, if the digest stays equal. */
 #define WATERMARK_INPUT_CHECKS 3u /* A single out-of-order event does not indicate a stalled watermark. */
 #define STATE_LIMIT_PERCENT 85u /* New keys are rejected at 90%. */
 #define WATERMARK_SPEED_PERCENT 1u /* Seconds that are read as milliseconds advance at 0.1%. */
@@ -478,6 +479,40 @@ static void check_fields(struct runner *runner)
     value_watch_sample(runner->pipeline);
 }
 
+static void report_field_history(struct runner *runner)
+{
+    struct health *health = &runner->data->health;
+    uint64_t digest = field_watch_digest(runner->pipeline);
+    OWNED(bytes_buffer) history = {0};
+    field_watch_save(runner->pipeline, &history);
+    struct runner_report *report = mem_zalloc(sizeof *report);
+    report->kind = REPORT_FIELD_HISTORY;
+    report->number = digest != health->fields_digest;
+    text_append(&report->text, text_slice((const char *)history.data, history.length));
+    runner_report(runner, report);
+    health->fields_digest = digest;
+    health->unreported_checks = 0;
+}
+
+static void check_field_history(struct runner *runner, uint64_t inputs)
+{
+    struct health *health = &runner->data->health;
+    if (inputs == 0) return;
+    if (++health->unreported_checks >= FIELD_HISTORY_CHECKS ||
+        field_watch_digest(runner->pipeline) != health->fields_digest)
+        report_field_history(runner);
+}
+
+/* The host's copy is outdated at an edit, because the successor was prepared while this runner was still open. */
+static void hand_over_field_history(struct runner *runner)
+{
+    struct runner *successor = runner->data->successor;
+    if (runner->data->health.unreported_checks > 0) report_field_history(runner);
+    if (successor == NULL) return;
+    bytes_buffer_free(&successor->handoff.field_history);
+    field_watch_save(runner->pipeline, &successor->handoff.field_history);
+}
+
 /* An input of another event type is valid, because the expected type may just be rare. */
 static void check_usable(struct runner *runner, const struct pipeline_counters *now)
 {
@@ -677,6 +712,7 @@ static void on_check(uv_timer_t *timer)
     if (!runner->is_carrier) check_silence(runner);
     check_fields(runner);
     check_stuck_alarms(runner);
+    check_field_history(runner, inputs);
     check_aliases(runner);
     check_mistyped(runner);
     check_future_events(runner);
@@ -709,6 +745,9 @@ void health_start(struct runner *runner)
         data->health.drops.total = drops_total(runner->channels[i]);
     }
     field_watch_sample(runner->pipeline, CHECK_MS);
+    field_watch_restore(runner->pipeline, bytes_buffer_view(&runner->handoff.field_history));
+    bytes_buffer_free(&runner->handoff.field_history);
+    health->fields_digest = field_watch_digest(runner->pipeline);
     value_watch_sample(runner->pipeline);
     schedule(&health->timer);
 }
@@ -723,6 +762,7 @@ void health_stop(struct runner *runner, uv_close_cb on_closed)
                          "the pipeline stopped before the sink accepted them",
                          "use at-least-once delivery for the inputs");
     conditions_report(runner, 0, 0);
+    hand_over_field_history(runner);
     coverage_stop(runner);
     for (uint32_t i = 0; i < runner->channels_count; i++) {
         if (!channel_is_continued(runner->channels[i]) || runner->channels[i]->data->health.drops_watch == NULL)

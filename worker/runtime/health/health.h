@@ -46,6 +46,8 @@ struct health {
     struct silence_watch silence;
     uint64_t *operators_mistyped; /* Indexed like pipeline_operator. NULL until a value is mistyped. */
     uint64_t future_events;
+    uint64_t fields_digest; /* As of the last REPORT_FIELD_HISTORY. */
+    uint32_t unreported_checks; /* Checks with inputs since that report. */
     uint32_t lag_samples; /* One bit per check. The lowest bit is the latest. */
     uint32_t watermark_idle_checks, watermark_input_checks; /* Since the watermark last moved. */
     int64_t watermark_ms; /* As of its last move. */

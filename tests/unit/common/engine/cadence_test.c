@@ -274,6 +274,86 @@ TEST(a_field_that_comes_and_goes_is_optional)
     }
 }
 
+/* Replaces the pipeline with one that has only its field history. */
+static bool restart(struct site *s, const char *source)
+{
+    OWNED(bytes_buffer) history = {0};
+    field_watch_save(s->pipeline, &history);
+    site_close(s);
+    if (!site_open(s, source)) return false;
+    field_watch_restore(s->pipeline, bytes_buffer_view(&history));
+    return true;
+}
+
+#define LEVEL FROM "stream S = In.where(level < 20)"
+
+TEST(a_field_that_vanishes_during_a_restart_is_reported_unless_the_rule_has_adapted)
+{
+    static const struct {
+        const char *source, *expected;
+    } cases[] = {
+        {LEVEL, "stream S reads `level`"},
+        {FROM "stream T = In.where(rare > 1).alarm(when: level < 5)", "stream T reads `level`"},
+        {FROM "stream S = In.where(depth < 20)", ""},
+        {FROM "stream S = In.where((level ?? depth) < 20)", ""},
+        {"connector mq = mqtt(host: \"x\")\nstream S = E.from(mq, topic: \"+\").where(level < 20)", ""},
+    };
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        struct site s;
+        CHECK(site_open(&s, LEVEL));
+        run(&s, 20, 1, "{\"level\":1}");
+        CHECK(restart(&s, cases[i].source) && restart(&s, cases[i].source));
+        run(&s, 1000, 0, "");
+        run(&s, 49, 1, "{\"depth\":1}");
+        CHECK_INT(s.alarms, 0);
+        run(&s, 2, 1, "{\"depth\":1}");
+        CHECK_STR(text_builder_cstr(&s.vanished), cases[i].expected);
+        CHECK(restart(&s, cases[i].source));
+        run(&s, 1, 0, "");
+        CHECK_STR(text_builder_cstr(&s.vanished), cases[i].expected);
+        run(&s, 1, 1, "{\"level\":1}");
+        CHECK_STR(text_builder_cstr(&s.vanished), "");
+        site_close(&s);
+    }
+}
+
+TEST(restarts_do_not_change_which_fields_are_reported)
+{
+    for (uint64_t seed = 0; seed < 20; seed++) {
+        struct site running, restarted;
+        struct rng rng;
+        rng_init(&rng, seed);
+        CHECK(site_open(&running, LEVEL) && site_open(&restarted, LEVEL));
+        for (int n = 0; n < 40; n++) {
+            bool has_field = rng_below(&rng, 20) < seed;
+            uint32_t periods = 1 + (uint32_t)rng_below(&rng, 80);
+            run(&running, periods, 2, has_field ? "{\"level\":1}" : "{}");
+            run(&restarted, periods, 2, has_field ? "{\"level\":1}" : "{}");
+            CHECK_INT(restarted.alarms, running.alarms);
+            CHECK(restart(&restarted, LEVEL));
+            running.alarms = 0;
+        }
+        site_close(&running);
+        site_close(&restarted);
+    }
+}
+
+TEST(the_digest_settles_even_if_a_field_is_almost_optional)
+{
+    struct site s;
+    CHECK(site_open(&s, LEVEL));
+    uint64_t digest = field_watch_digest(s.pipeline);
+    run(&s, 20, 1, "{\"level\":1}");
+    CHECK(field_watch_digest(s.pipeline) != digest);
+    run(&s, 2, 1, "{}");
+    for (uint32_t n = 0; n < 3000; n++) {
+        digest = field_watch_digest(s.pipeline);
+        run(&s, 1, 1, n % 10 == 5 ? "{}" : "{\"level\":1}");
+        CHECK(n < 1000 || field_watch_digest(s.pipeline) == digest);
+    }
+    site_close(&s);
+}
+
 TEST(a_table_is_optional_if_the_rule_expects_null)
 {
     static const struct {
