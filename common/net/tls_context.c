@@ -323,7 +323,9 @@ static bool has_name(X509 *certificate, const char *host)
 
 static X509 *read_certificate(const char *path)
 {
-    BIO *file = BIO_new_file(path, "r");
+    OWNED(text_builder) content = {0}, ignored = {0};
+    if (file_load(path, LIMIT_CREDENTIAL_FILE_BYTES_MAX, &content, &ignored) != 0) return NULL;
+    BIO *file = BIO_new_mem_buf(text_builder_cstr(&content), (int)content.length);
     X509 *certificate = file == NULL ? NULL : PEM_read_bio_X509(file, NULL, refuse_password, NULL);
     BIO_free(file);
     return certificate;
@@ -331,8 +333,7 @@ static X509 *read_certificate(const char *path)
 
 uint64_t tls_certificate_expires_ms(const char *path)
 {
-    OWNED(text_builder) ignored = {0};
-    X509 *certificate = file_check_credential("", path, &ignored) == 0 ? read_certificate(path) : NULL;
+    X509 *certificate = read_certificate(path);
     uint64_t expires_ms = expiry_of(certificate);
     X509_free(certificate);
     ERR_clear_error();
