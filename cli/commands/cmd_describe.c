@@ -53,6 +53,13 @@ static void print_text(struct text text, int indent)
     printf("%.*s", TEXT_ARGS(text));
 }
 
+static void print_scalar(struct text text, int indent)
+{
+    printf(" ");
+    print_text(text, indent);
+    printf("\n");
+}
+
 static void print_value(const struct json *value, int indent, bool is_brief)
 {
     if (!json_is(value, JSON_OBJECT) && !json_is(value, JSON_ARRAY)) {
@@ -63,9 +70,7 @@ static void print_value(const struct json *value, int indent, bool is_brief)
             text_append(&text, string);
         else
             json_put_value(&w, value);
-        printf(" ");
-        print_text(text_builder_view(&text), indent);
-        printf("\n");
+        print_scalar(text_builder_view(&text), indent);
         text_builder_free(&text);
         return;
     }
@@ -78,7 +83,7 @@ static void print_value(const struct json *value, int indent, bool is_brief)
         print_text(text_of(is_brief && strcmp(name, "placements") == 0 ? "pipelines" : name), indent + 2);
         if (json_is(value, JSON_OBJECT)) printf(":");
         if (strcmp(name, "status") == 0 && json_is(field, JSON_STRING))
-            printf(" %s\n", client_shown_status(value));
+            print_scalar(text_of(client_shown_status(value)), indent + 2);
         else
             print_value(field, indent + 2, is_brief && !is_user_data(name));
     }
