@@ -40,9 +40,8 @@ def alert_rule(c):
     if c.name in ("file_not_applied", "keys_need_attention"):
         labels, subject = "file", "{{ $labels.file }}"
     has_minor_causes = c.name in ("inputs_ahead", "inputs_rejected", "field_mismatch")  # See condition_is_minor.
-    selector = f'type="{c.name}"' + (',severity="degraded"' if has_minor_causes else "")
+    selector = f'type="{c.name}"' + (',severity="degraded"' if has_minor_causes or c.severity == "INFO" else "")
     summary = c.problem if len(causes_of(c)) == 1 else f"{c.name}; `perun doctor` shows the cause"
-    selector = f'type="{c.name}"' + (',severity="degraded"' if c.severity == "INFO" else "")
     return f"""\
       - alert: {c.alert}
         expr: max by ({labels}) (perun_cluster_condition{{{selector}}}) > 0

@@ -299,13 +299,13 @@ void health_of_instance(const struct control *c, const struct instance *instance
         const struct condition_record *record = &instance->conditions.items[i];
         /* A worker reports a recurring condition again only after a further occurrence. */
         uint64_t span_ms = record->reported_ms > record->since_ms ? record->reported_ms - record->since_ms : 0;
-        out->conditions[record->type] =
-            (struct health_condition){.is_present = health_is_present(record, epoch, wall_ms),
-                                      .since_ms = record->since_ms,
-                                      .count = record->count,
-                                      .cause = record->cause,
-                                      .fix = record->fix,
-                                      .is_minor = condition_is_minor(record->type, record->count, span_ms, record->fix)};
+        out->conditions[record->type] = (struct health_condition){
+            .is_present = health_is_present(record, epoch, wall_ms),
+            .since_ms = record->since_ms,
+            .count = record->count,
+            .cause = record->cause,
+            .fix = record->fix,
+            .is_minor = condition_is_minor(record->type, record->count, span_ms, record->fix)};
     }
     if (instance->deletion == DELETION_STARTED) add(out, CONDITION_DELETING, instance->group->updated_at_ms, NULL);
     keep_vanished_field(out, instance);
