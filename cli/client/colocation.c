@@ -6,18 +6,17 @@
 
 #include "cli/client/deployed.h"
 #include "common/catalog/connector_params.h"
-#include "common/vpl/syntax/lexer.h"
+#include "common/vpl/connectors.h"
 
-#define THIS_MACHINE \
-    "(this machine)" /* An alias of every address of this machine, which can have several networks. \
-                      */
+/* An alias of every address of this machine, which can have several networks. */
+#define THIS_MACHINE "(this machine)"
 #define DEBIAN_OWN_ADDRESS "127.0.1.1" /* Debian maps a machine's own name to this address. */
 
 struct search {
     struct map own; /* Set of the IP addresses of this machine. */
     struct map machines; /* Maps each alias of a machine to its host. */
     struct map checked; /* Set of connector names with their addresses. */
-    struct arena arena; /* Owns the hosts. */
+    struct arena arena; /* Owns the hosts and the declarations. */
     void (*visit)(void *arg, const char *connector, const char *machine);
     void *arg;
 };
@@ -77,13 +76,14 @@ static const char *find_machine(struct search *s, struct text host)
     return NULL;
 }
 
-/* `value` can list several servers, which protect against the loss of one machine. */
-static void check_param(struct search *s, struct text connector, struct text name, struct text value)
+/* `value` can list several servers. The connector is reported only if all of them are on one machine. */
+static void check_param(struct search *s, const char *connector, const char *param, struct text value)
 {
     OWNED(text_builder) key = {0};
+    struct text name = text_of(param);
     if (!text_is(name, "host") && !text_is(name, "url") && !text_is(name, "servers") && !text_is(name, "brokers"))
         return;
-    text_append_format(&key, "%.*s %.*s", TEXT_ARGS(connector), TEXT_ARGS(value));
+    text_append_format(&key, "%s %.*s", connector, TEXT_ARGS(value));
     if (connector_param_is_reference(value) || map_put_cstr(&s->checked, key.data, s) != NULL) return;
     const char *machine = NULL;
     for (struct text item; value.length > 0;) {
@@ -92,28 +92,24 @@ static void check_param(struct search *s, struct text connector, struct text nam
         if (found == NULL || (machine != NULL && found != machine)) return;
         machine = found;
     }
-    if (machine != NULL) s->visit(s->arg, arena_text(&s->arena, connector).data, machine);
+    if (machine != NULL) s->visit(s->arg, connector, machine);
 }
 
 static void check_stored(void *arg, const struct json *connector)
 {
-    struct text name = text_of(json_text_or(connector, "name", "")), value;
+    const char *name = json_text_or(connector, "name", "");
+    struct text value;
     for (const struct json *param = json_first(json_get(connector, "params")); param != NULL; param = json_next(param))
-        if (json_as_text(param, &value) == 0) check_param(arg, name, text_of(json_key(param)), value);
+        if (json_as_text(param, &value) == 0) check_param(arg, name, json_key(param), value);
 }
 
-/* Checks the declarations of the form `connector NAME = KIND(PARAMETER: "VALUE", ...)`. */
 static void check_declared(struct search *s, const char *source)
 {
-    struct front front = {.source = text_of(source), .options = &(struct vpl_options){0}};
-    struct text connector = {0};
-    for (const struct token *t = lexer_run(&front).items; t->kind != TOKEN_END; t++) {
-        if (t->starts_line && text_is(t->text, "connector")) connector = t[1].text;
-        if (t->kind == TOKEN_PAREN_CLOSE) connector = (struct text){0};
-        if (connector.length > 0 && t[1].kind == TOKEN_COLON && t[2].kind == TOKEN_STRING)
-            check_param(s, connector, t->text, t[2].text);
-    }
-    arena_free(&front.arena);
+    uint32_t count;
+    const struct connector_def *connectors = vpl_declared_connectors(text_of(source), &s->arena, &count);
+    for (const struct connector_def *c = connectors; c < connectors + count; c++)
+        for (uint32_t i = 0; i < c->params_count; i++)
+            check_param(s, c->name, c->params[i].name, text_of(c->params[i].value));
 }
 
 int colocation_each(struct client *client, const struct json *members, const char *invited,

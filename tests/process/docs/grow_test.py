@@ -24,10 +24,13 @@ connector hook = http(url: "http://localhost:9/", token: "env:PERUN_SECRET_HOOK"
 stream Ticks = timer(1s).aggregate(n: count()).emit(n: n).to(out)
 stream Never = timer(1h).emit(n: 1).to(hook)
 """
-SERVERS = """connector by_name = http(url: "http://localhost:9/")
+SERVERS = """connector by_name = http(url: "http://localhost:9/masked", token: "masked")
 connector invited = postgres(host: "127.0.0.3", database: "d", username: "u")
 connector redundant = postgres(host: "127.0.0.1,127.0.0.3", database: "d", username: "u")
 connector elsewhere = http(url: "http://127.0.0.9:9/")
+const HOST = "127.0.0.3"
+connector by_constant = postgres(host: HOST, database: "d", username: "u")
+connector by_array = kafka(brokers: ["127.0.0.3:9"])
 stream Beat = timer(1h)
 """
 NOBODY = 65534
@@ -261,7 +264,8 @@ def test_only_servers_that_depend_on_one_machine_are_reported(grown, tmp_path):
     (tmp_path / "site/rule.vpl").write_text(SERVERS)
     grown.start_first()
     reported = re.findall(r"connector (\w+): its broker or server runs on (\S+),", grown.shell(grown.invite))
-    assert sorted(set(reported)) == [("by_name", "127.0.0.1"), ("invited", "127.0.0.3")]
+    on_invited = dict.fromkeys(["invited", "by_constant", "by_array"], "127.0.0.3")
+    assert dict(reported) == {"by_name": "127.0.0.1", **on_invited}
     (tmp_path / "site/rule.vpl").write_text("stream Beat = timer(1h)\n")
     wait_until(lambda: "by_name" not in grown.shell("perun describe group site"), what="the edit")
     grown.start_joined(2)
