@@ -99,7 +99,7 @@ void node_conditions_update(struct node *node)
     /* The keys that have expired come last, because the text may be truncated. */
     append_expiring(&node->backend.keys, now_ms, now_ms + EXPIRY_WARNING_MS, &expired);
     append_expiring(&node->backend.keys, 0, now_ms, &expired);
-    /* For the same reason, a misspelled field precedes others, such as a comment on each key. */
+    /* A misspelled field comes first, so that truncation drops the harmless ones, such as a comment on each key. */
     append_unknown(&node->backend.keys, true, &unknown);
     append_unknown(&node->backend.keys, false, &unknown);
     text_builder_clear(w.out);

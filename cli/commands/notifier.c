@@ -88,7 +88,8 @@ void notifier_urls_free(struct notifier_urls *urls)
 
 /* ---- Checks ---- */
 
-/* The API does not distinguish a loss from a recurring fault, but no condition has causes of both kinds. */
+/* The API marks both losses and recurring faults as acknowledgeable. The name distinguishes them, because no condition
+ * has causes of both kinds. */
 static enum notice_class class_of(const struct finding *finding)
 {
     static const char *const settings[] = {

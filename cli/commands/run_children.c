@@ -177,7 +177,7 @@ int run_members(void *arg)
     return run_machine_watch(&site->machine, site->url.data, site->has_files ? 0 : site->started_wall_ms);
 }
 
-/* Asks only this machine's coordinator, whose failure is then a finding. */
+/* Queries only this machine's coordinator, so that its failure is reported as a finding. */
 int run_notify(void *arg)
 {
     struct site *site = arg;

@@ -580,6 +580,8 @@ int doctor_examine(struct doctor *d, struct client *client)
     return EXIT_OK;
 }
 
+/* Redirects only the client's errors. struct capture would also hide the warnings of the notifier, whose requests
+ * complete on the same event loop. */
 bool doctor_monitor(struct doctor *d, struct client *client)
 {
     char *errors = NULL;

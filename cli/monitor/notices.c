@@ -22,11 +22,12 @@ struct notice {
     char *subject, *problem, *cause, *fix;
     enum notice_class class;
     bool is_critical;
-    uint64_t count, sent_count;
-    uint64_t since_ms, seen_ms, lasted_ms;
+    uint64_t count, sent_count; /* The occurrences at the latest check, and at the latest delivery. */
+    uint64_t since_ms, seen_ms; /* The first and the latest observation of this occurrence. */
+    uint64_t lasted_ms; /* The time for which it has been observed, without the gaps. */
     bool is_confirmed; /* A fault stays confirmed until its end is delivered. */
-    bool is_sent; /* The receiver knows the finding, and does not know its end. */
-    bool was_sent; /* The receiver knows an earlier occurrence. */
+    bool is_sent; /* Its start has been delivered, and its end has not. */
+    bool was_sent; /* This or an earlier occurrence has been delivered. */
     enum section section; /* Its place in the latest message. */
 };
 
@@ -154,7 +155,8 @@ bool notices_is_due(const struct notices *n)
     return n->check_ms >= n->retry_at_ms && (is_urgent || (is_due && n->check_ms >= n->quiet_until_ms));
 }
 
-/* In its first minute, a process cannot tell how long a finding has lasted. It may be one of many that crash. */
+/* In the first minute of the process, any critical finding withholds the first heartbeat. Otherwise a process that
+ * keeps restarting would send a heartbeat at each start. */
 bool notices_take_heartbeat(struct notices *n)
 {
     bool is_starting = n->check_ms < n->first_check_ms + CONFIRM_MS && n->heartbeat_at_ms == 0;

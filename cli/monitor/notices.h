@@ -4,7 +4,8 @@
  * - A finding is confirmed once it has been present for a minute. A gap shorter than 30 s pauses that count, and a
  *   longer one ends the finding.
  * - A message also lists the findings that are not confirmed yet, so that one fault causes one message.
- * - The end of a finding waits up to five minutes for the findings that began with it or later, for the same reason.
+ * - The end of a finding waits up to five minutes for the end of those that began with it or later, so that one
+ *   recovery causes one message.
  * - Messages are five minutes apart, unless a critical finding is new. */
 #pragma once
 
@@ -35,9 +36,8 @@ struct notices { /* A zeroed struct has seen no check. */
 };
 
 /* Records one check. Call notices_observe for each finding and then notices_end_check, all with the same `now_ms`,
- * which is not 0. An incomplete check ends no finding. Neither does a finding end while its subject ends with a name in
- * the set `unexamined`.
- */
+ * which is not 0. An incomplete check ends no finding. `unexamined` is the set of the nodes that could not be checked.
+ * A finding continues while its subject ends with the name of such a node. */
 void notices_observe(struct notices *notices, const struct observation *observation, uint64_t now_ms);
 void notices_end_check(struct notices *notices, bool is_complete, const struct map *unexamined, uint64_t now_ms);
 

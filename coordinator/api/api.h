@@ -33,7 +33,8 @@ struct api {
     struct ws_hub *hub; /* Borrowed. Set by the node after it creates the hub. */
     const char *data_dir, *file_record, *files_key;
     struct rate_limit rate_limit;
-    /* Maps the name of an operator key to the monotonic time at which its allowance of audit lines is complete. */
+    /* Each operator key has a token bucket of audit lines. Maps the key's name to an owned uint64_t, the monotonic time
+     * at which its bucket is full again. */
     struct map audit_full_ms;
     struct site_policy sites;
     struct rng rng;

@@ -6,7 +6,7 @@
 #include "worker/host/host_internal.h"
 
 #define SCAN_INTERVAL_MS 3000u
-#define REPORTED_MS (30 * UINT64_C(86400000)) /* A later expiry is not reported. */
+#define REPORTED_MS (30 * CLOCK_DAY_MS) /* A later expiry is not reported. */
 #define REPORTED_MAX 100u /* Keeps /health below the size that the coordinators accept. */
 
 struct certificate {

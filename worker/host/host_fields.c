@@ -16,12 +16,13 @@
 #define FILE_NAME "field-history"
 #define HEADER "perun field history 1\n"
 #define FILE_BYTES_MAX (256u << 20)
-#define URGENT_DELAY_MS 5000u /* Between writes, if the loss of a change could hide a problem or cause a false one. */
+/* The time between two writes. A change is urgent if its loss could hide a problem or report a false one. */
+#define URGENT_DELAY_MS 5000u
 #define ROUTINE_DELAY_MS 900000u
-#define DELETED_MS_MAX \
-    5000u /* An entry outlives its instance for this long, so that a replacement can take it over. \
-           */
-#define UNUSED_MS_MAX 3600000u /* The pipeline has then moved, or was deleted while this worker was down. */
+/* The entry of a deleted pipeline stays for this long, so that a replacement can take it over. */
+#define DELETED_MS_MAX 5000u
+/* An entry without a runner stays for this long. Its pipeline has moved, or was deleted while this worker was down. */
+#define UNUSED_MS_MAX 3600000u
 
 struct field_entry {
     char *pipeline_id; /* Of the latest runner. NULL if the entry was only loaded. */

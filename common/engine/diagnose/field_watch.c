@@ -16,7 +16,8 @@
 #define SAMPLES_PER_WEIGHT 4u /* This many events that all have a field are as good evidence as one more period. */
 /* A field that was not yet steady counts as renamed if a similar one replaces it for this long. */
 #define LAPSED_MS 45000u
-/* The digest then ignores whether a field is optional, because a field near REGULAR_PERCENT would change it forever. */
+/* After a field has been watched for this long, it affects field_watch_digest only while it has lapsed. Otherwise a
+ * field whose presence stays near REGULAR_PERCENT would keep changing the digest. */
 #define LEARNING_MS 900000u
 #define SEARCHED_BYTES_MAX 8192u
 #define COALESCE_DISTANCE_MAX 4u /* Instructions between an argument of coalesce() and the call. */

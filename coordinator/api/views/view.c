@@ -530,7 +530,8 @@ bool view_is_graceful_stop(const struct history_event *event)
     return event->kind == HISTORY_WORKER_LOST && text_of(event->why).length == 0;
 }
 
-/* Apply describes a graceful stop and its effects like a failure. Appends a better `why` for these events only. */
+/* The history stores a graceful stop and its effects with the texts of a failure. Appends the `why` to show for such an
+ * event, and nothing for any other. */
 static void append_stop_reason(struct text_builder *out, const struct control *control, uint32_t position)
 {
     const struct history_event *event = control_history(control, position);

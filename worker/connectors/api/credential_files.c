@@ -21,7 +21,7 @@ static void erase(struct text_builder *content)
     text_builder_free(content);
 }
 
-/* True if a PEM block other than a private key has the header of an encryption. */
+/* True if a PEM block other than a private key is encrypted, as its Proc-Type header shows. */
 static bool has_encrypted_certificate(struct text content)
 {
     bool is_in_key = false;
@@ -76,7 +76,8 @@ static int extract_nats_credentials(struct text_builder *content, struct text_bu
     return 0;
 }
 
-/* libpq refuses a key that other users can access. It makes an exception for the group of a file that root owns. */
+/* Passes unsafe permissions on to the copy, so that libpq still refuses a key that other users can access. Like libpq,
+ * allows the group to read a file that root owns. */
 static void copy_permissions(const char *path, const struct memory_file *copy)
 {
     struct stat status;

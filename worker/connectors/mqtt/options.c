@@ -137,6 +137,7 @@ int mqtt_tls_open(struct tls_context **out, const struct mqtt_options *o, const 
     int rc = tls_context_open(out, TLS_CLIENT,
                               &(struct tls_files){.ca = o->ca_file, .cert = o->cert_file, .key = o->key_file});
     if (rc == 0 && o->alpn != NULL) tls_context_set_alpn(*out, o->alpn);
+    /* The copies are not used. Loading them gives an error that names the parameter of an unusable file. */
     if (rc != 0 && credential_files_load(&files, params, why) == 0)
         text_append_cstr(why, "cannot load ca_file, cert_file or key_file; see the worker log for details");
     return rc;

@@ -3,11 +3,11 @@
  * producer. */
 #pragma once
 
-#include "worker/connectors/api/credential_files.h"
 #include <stdbool.h>
 #include <stdint.h>
 
 #include "worker/connectors/api/connector.h"
+#include "worker/connectors/api/credential_files.h"
 #include "worker/connectors/mqtt/mqtt_outbox.h"
 #include "worker/connectors/mqtt/publish_limits.h"
 #include "worker/connectors/mqtt/options.h"

@@ -503,7 +503,8 @@ static void check_field_history(struct runner *runner, uint64_t inputs)
         report_field_history(runner);
 }
 
-/* The host's copy is outdated at an edit, because the successor was prepared while this runner was still open. */
+/* At an edit, the successor has received the host's copy of the history while this runner was still open. Replaces
+ * that copy with the final history. */
 static void hand_over_field_history(struct runner *runner)
 {
     struct runner *successor = runner->data->successor;
