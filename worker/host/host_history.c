@@ -116,6 +116,8 @@ static int open_history(struct host *host, const char *pipeline_id, const struct
         .until_ms = json_u64_or(request, "until_ms", now_ms),
         .after = {json_u64_or(request, "after_epoch", 0), json_u64_or(request, "after_index", 0)},
         .stop = {json_u64_or(request, "stop_epoch", UINT64_MAX), json_u64_or(request, "stop_index", 0)},
+        .takeovers = json_get(request, "takeovers"),
+        .wants_takeovers = json_bool_or(request, "wants_takeovers", false),
         .is_only_injected = json_bool_or(request, "is_only_injected", false),
         .wants_state = json_bool_or(request, "wants_state", false),
         .is_probe = json_bool_or(request, "is_probe", false)};

@@ -1,7 +1,10 @@
 /* Holds one page per shard, and requests a shard's next page when the merge has used it up.
  *
  * Each worker has the parts of a shard's log that it received as the primary or a standby. At the start and at each
- * gap, the workers are probed one by one for the position at which they can continue. The earliest one is read. */
+ * gap, the workers are probed one by one for the position at which they can continue. The earliest one is read.
+ *
+ * A primary that was replaced may have stored inputs that the next primary received again. Before the first probe, the
+ * workers therefore list their takeovers, and no part is read beyond the takeover of its epoch. */
 #include "coordinator/api/worker_calls/input_history.h"
 
 #include <inttypes.h>
@@ -22,6 +25,9 @@ struct shard {
     uint64_t history_ms;
     const char **workers; /* The ids of the reachable workers. The primary is first. */
     uint32_t workers_count;
+    uint32_t listed; /* The number of workers whose takeovers have been requested. */
+    bool *accepts_takeovers; /* For each worker. Release 0.4.0 refuses the fields of a query that concern them. */
+    struct bytes_buffer takeovers; /* An array of struct history_position, with one for each epoch. */
     uint32_t probed, chosen; /* The number of workers that were probed, and the best of them. */
     struct history_position chosen_start, primary_start;
     struct history_position after; /* The end of the previous worker's part, or zero. */
@@ -52,7 +58,10 @@ struct input_history {
 static void free_if_closed(struct input_history *history)
 {
     if (history->req != NULL || history->calls > 0) return;
-    for (uint32_t i = 0; i < history->count; i++) bytes_buffer_free(&history->shards[i].page);
+    for (uint32_t i = 0; i < history->count; i++) {
+        bytes_buffer_free(&history->shards[i].page);
+        bytes_buffer_free(&history->shards[i].takeovers);
+    }
     free(history->shards);
     arena_free(&history->arena);
     text_builder_free(&history->error);
@@ -169,6 +178,33 @@ static bool is_probing(const struct shard *shard)
     return shard->workers_count > 1 && shard->probed < shard->workers_count;
 }
 
+static bool is_listing(const struct shard *shard)
+{
+    return shard->workers_count > 1 && shard->listed < shard->workers_count;
+}
+
+/* If several epochs have continued the same one, the latest position counts, so that no input is omitted. */
+static void add_takeover(struct shard *shard, struct history_position takeover)
+{
+    struct history_position *known = (void *)shard->takeovers.data;
+    for (size_t i = 0; i < shard->takeovers.length / sizeof *known; i++) {
+        if (known[i].epoch != takeover.epoch) continue;
+        if (takeover.index > known[i].index) known[i] = takeover;
+        return;
+    }
+    bytes_buffer_append(&shard->takeovers, &takeover, sizeof takeover);
+}
+
+static void on_listed(struct shard *shard, const struct http_response *response)
+{
+    struct history_record first;
+    struct history_position position;
+    struct bytes body = bytes_of(response->body.data, response->body.length);
+    bool is_listed = response->error == 0 && response->status == 200 && history_record_read(&body, &first) == 0;
+    shard->accepts_takeovers[shard->listed++] = is_listed;
+    while (is_listed && bytes_take(&first.payload, &position, sizeof position)) add_takeover(shard, position);
+}
+
 /* A primary that fails the probe is chosen, so that its error is reported. Any other such worker is skipped. */
 static void on_probed(struct shard *shard, const struct http_response *response)
 {
@@ -197,7 +233,9 @@ static void on_page(void *arg, const struct http_response *response)
         return;
     }
     shard->page.length = 0;
-    if (is_probing(shard)) {
+    if (is_listing(shard)) {
+        on_listed(shard, response);
+    } else if (is_probing(shard)) {
         on_probed(shard, response);
     } else if (response->error != 0 || response->status != 200) {
         json_free(inspect_parse_reply(response, &why));
@@ -210,7 +248,20 @@ static void on_page(void *arg, const struct http_response *response)
     step(history);
 }
 
-static void write_query(struct json_writer *w, const struct shard *shard, bool is_primary)
+static void write_takeovers(struct json_writer *w, struct bytes takeovers)
+{
+    json_field_array(w, "takeovers");
+    for (struct history_position takeover; bytes_take(&takeovers, &takeover, sizeof takeover);) {
+        if (takeover.index == UINT64_MAX) continue;
+        json_begin_array(w);
+        json_put_u64(w, takeover.epoch);
+        json_put_u64(w, takeover.index);
+        json_end_array(w);
+    }
+    json_end_array(w);
+}
+
+static void write_query(struct json_writer *w, const struct shard *shard, uint32_t worker)
 {
     const struct input_history *history = shard->history;
     json_field_u64(w, "since_ms", history->since_ms);
@@ -218,9 +269,11 @@ static void write_query(struct json_writer *w, const struct shard *shard, bool i
     json_field_bool(w, "is_only_injected", history->is_hashed && shard != history->shards);
     json_field_bool(w, "wants_state", history->wants_state);
     json_field_bool(w, "is_probe", is_probing(shard));
+    if (is_listing(shard)) json_field_bool(w, "wants_takeovers", true);
+    if (shard->accepts_takeovers[worker]) write_takeovers(w, bytes_buffer_view(&shard->takeovers));
     json_field_u64(w, "after_epoch", shard->after.epoch);
     json_field_u64(w, "after_index", shard->after.index);
-    if (is_primary) return;
+    if (worker == 0) return;
     json_field_cstr(w, "feed_id", shard->feed_id);
     json_field_cstr(w, "name", shard->name);
     json_field_u64(w, "history_ms", shard->history_ms);
@@ -233,7 +286,7 @@ static void write_query(struct json_writer *w, const struct shard *shard, bool i
 static void fetch_page(struct input_history *history, struct shard *shard)
 {
     OWNED(text_builder) body = {0};
-    uint32_t index = is_probing(shard) ? shard->probed : shard->chosen;
+    uint32_t index = is_listing(shard) ? shard->listed : is_probing(shard) ? shard->probed : shard->chosen;
     const struct worker *worker = control_worker(backend_control(history->req->backend), shard->workers[index]);
     if (!inspect_is_reachable(worker)) {
         fail(history, 503, "not_ready", shard->name, "its worker is not reachable; try again when the pipeline runs");
@@ -242,7 +295,7 @@ static void fetch_page(struct input_history *history, struct shard *shard)
     struct json_writer w = {.out = &body, .needs_comma = true};
     if (!shard->has_started) shard->reader = rng_seed_from_system();
     text_append_format(&body, "{\"reader\":\"%" PRIx64 "\"", shard->reader);
-    if (!shard->has_started) write_query(&w, shard, index == 0);
+    if (!shard->has_started) write_query(&w, shard, index);
     json_end_object(&w);
     shard->has_started = !is_probing(shard);
     history->calls++;
@@ -283,6 +336,7 @@ static void add_workers(struct input_history *history, struct shard *shard, cons
 {
     const struct map *all = &backend_control(history->req->backend)->workers;
     shard->workers = arena_alloc(&history->arena, all->count * sizeof *shard->workers);
+    shard->accepts_takeovers = arena_zalloc(&history->arena, all->count * sizeof *shard->accepts_takeovers);
     shard->workers[shard->workers_count++] = arena_text(&history->arena, text_of(primary->id)).data;
     MAP_EACH (entry, all) {
         const struct worker *worker = entry->value;

@@ -330,6 +330,32 @@ def test_history_survives_a_rolling_restart_until_its_limits_or_a_deletion_end_i
     wait_until(lambda: not list((plant.folder / idle.id).glob("*.history/*")), 30, "the removal of the history")
 
 
+@pytest.mark.parametrize("plant", [2], indirect=True)
+@pytest.mark.parametrize("is_shared", [False, True], ids=["alone", "shared"])
+def test_inputs_that_a_frozen_primary_stores_after_its_replacement_appear_once(plant, is_shared):
+    cluster = plant.cluster
+    others = [{"name": "wide", "source": NEIGHBOUR % "level/#", "history": "1h"}] if is_shared else []
+    plant.deploy(ECHO, others, history="1h")
+    plant.send(10)
+    plant.settle()
+    primary, _ = pair(cluster)
+    primary.process.freeze()
+    plant.send(10)  # The broker sends these to the frozen primary, and later to its successor.
+    plant.settle()
+    since, first = now(), plant.sent + 1
+    primary.process.thaw()
+    cluster.wait_workers_ready()
+    wait_until(lambda: pair(cluster)[1] is primary, 60, "the first primary to be the standby")
+    plant.send(10)
+    plant.settle()
+    assert perun(cluster, "migrate", "g/p", "--to", primary.id).returncode == 0
+    plant.send(10)
+    plant.settle()
+    records = plant.inputs()
+    assert sequence(records) == list(range(1, plant.sent + 1)) and set(gaps(records)) <= {DOWNTIME}
+    assert sequence(plant.inputs(f"?since={since}")) == list(range(first, plant.sent + 1))
+
+
 def test_errors_name_the_cause_and_the_fix(plant):
     def refusal(*argv):
         result = perun(plant.cluster, "simulate", *argv)

@@ -63,6 +63,8 @@ struct history_reader {
     struct text_builder directory;
     struct history_file *files;
     uint32_t files_count, first_file; /* Reading starts at `first_file`. */
+    struct history_position *takeovers;
+    uint32_t takeovers_count;
     struct file_position main, scout;
     enum reader_phase phase;
     bool has_scouted_retained;
@@ -148,6 +150,15 @@ static struct history_position main_position(const struct history_reader *r)
     return (struct history_position){r->main.version.epoch, r->main.version.index};
 }
 
+/* True if the main position is past the takeover of its epoch. A primary that was replaced stores such inputs without
+ * acknowledging them, so the next primary has received them again. */
+static bool is_superseded(const struct history_reader *r)
+{
+    for (uint32_t i = 0; i < r->takeovers_count; i++)
+        if (r->takeovers[i].epoch == r->main.version.epoch) return r->main.version.index > r->takeovers[i].index;
+    return false;
+}
+
 static void start_run(struct history_reader *r, uint64_t time_ms)
 {
     r->run_start = main_position(r);
@@ -180,7 +191,8 @@ static void begin(struct history_reader *r)
 /* Returns true if the stream begins at the main position. */
 static bool begin_if_due(struct history_reader *r)
 {
-    if (r->has_begun || r->main.member == NO_MEMBER || !history_is_before(r->query.after, main_position(r)))
+    if (r->has_begun || r->main.member == NO_MEMBER || !history_is_before(r->query.after, main_position(r)) ||
+        is_superseded(r))
         return false;
     begin(r);
     return true;
@@ -578,6 +590,17 @@ static void select_record(struct history_reader *r, const struct input_record *r
         put_broadcast(r, record);
 }
 
+/* Ends the part before its first superseded record. If no part has begun, the next file starts a new run. */
+static void skip_superseded(struct history_reader *r, struct state_version before)
+{
+    r->main.version = before;
+    r->main.index = UINT64_MAX;
+    if (r->has_begun)
+        end_at_gap(r);
+    else
+        leave_file(r, &r->main, false);
+}
+
 static void step_main(struct history_reader *r)
 {
     struct input_record record;
@@ -588,7 +611,12 @@ static void step_main(struct history_reader *r)
     int rc = next_record(r, &r->main, &record);
     if (rc == ERR_NOT_FOUND) end_with_files(r);
     if (rc != 0) return;
+    struct state_version before = r->main.version;
     state_version_apply(&r->main.version, &record);
+    if (is_superseded(r)) {
+        skip_superseded(r, before);
+        return;
+    }
     bool is_first = begin_if_due(r), has_time = input_kind_has_time(record.kind);
     if (r->has_begun && has_time && record.number >= r->query.until_ms) {
         if (record.kind == INPUT_RESTART && r->has_earlier_inputs) {
@@ -606,7 +634,57 @@ static void step_main(struct history_reader *r)
     if (is_first && r->is_behind && r->phase == READER_READING) start_scout(r, READER_SCOUTING);
 }
 
+/* ---- Listing the takeovers ---- */
+
+/* `version` is that of the previous file's end. */
+static void list_takeovers_of_file(struct journal_reader *file, struct state_version version, struct bytes_buffer *out)
+{
+    OWNED(bytes_buffer) block = {0};
+    struct history_position takeover = {0}; /* Complete once the next input shows whether the state was outdated. */
+    struct input_record record;
+    for (uint64_t index; journal_reader_next(file, &block, &index) == 0;) {
+        for (struct bytes rest = bytes_buffer_view(&block); input_record_read(&rest, &record) == INPUT_FOUND;) {
+            struct state_version before = version;
+            state_version_apply(&version, &record);
+            if (version.epoch > before.epoch && version.index == before.index && takeover.epoch == 0)
+                takeover = (struct history_position){before.epoch, before.index};
+            if (!input_kind_has_time(record.kind)) continue;
+            if (record.kind == INPUT_RESTART && record.subscription == 1) takeover.index = UINT64_MAX;
+            if (takeover.epoch != 0) bytes_buffer_append(out, &takeover, sizeof takeover);
+            takeover.epoch = 0;
+            if (version.epoch == journal_reader_version(file).epoch) return;
+        }
+    }
+    if (takeover.epoch != 0) bytes_buffer_append(out, &takeover, sizeof takeover);
+}
+
+static void put_takeovers(const struct history_reader *r)
+{
+    OWNED(bytes_buffer) positions = {0};
+    struct state_version previous = {0};
+    for (uint32_t i = 0; i < r->files_count; i++) {
+        struct journal_reader *file = open_file(r, i);
+        if (file == NULL) continue;
+        if (journal_reader_version(file).epoch != previous.epoch) list_takeovers_of_file(file, previous, &positions);
+        previous = journal_reader_version(file);
+        journal_reader_free(file);
+    }
+    history_record_write(r->out,
+                         &(struct history_record){.kind = HISTORY_BEGIN, .payload = bytes_buffer_view(&positions)});
+}
+
 /* ---- The reader ---- */
+
+static void copy_takeovers(struct history_reader *r)
+{
+    r->takeovers = arena_zalloc(&r->arena, (json_count(r->query.takeovers) + 1) * sizeof *r->takeovers);
+    for (const struct json *pair = json_first(r->query.takeovers); pair != NULL; pair = json_next(pair)) {
+        struct history_position *takeover = &r->takeovers[r->takeovers_count];
+        r->takeovers_count += json_count(pair) == 2 && json_as_u64(json_first(pair), &takeover->epoch) == 0 &&
+                              json_as_u64(json_next(json_first(pair)), &takeover->index) == 0;
+    }
+    r->query.takeovers = NULL;
+}
 
 struct history_reader *history_reader_new(const struct history_query *query, struct runner_spec environment)
 {
@@ -616,6 +694,7 @@ struct history_reader *history_reader_new(const struct history_query *query, str
     r->query.feed_id = arena_text(&r->arena, text_of(query->feed_id)).data;
     r->query.pipeline_id = arena_text(&r->arena, text_of(query->pipeline_id)).data;
     r->query.name = arena_text(&r->arena, text_of(query->name)).data;
+    copy_takeovers(r);
     (void)history_directory(&r->directory, environment.state_dir, query->feed_id);
     return r;
 }
@@ -645,6 +724,10 @@ bool history_reader_next(struct history_reader *r, struct bytes_buffer *out)
         skip_files(r);
         r->first_file = r->main.file;
         r->phase = READER_READING;
+    }
+    if (r->query.wants_takeovers) {
+        put_takeovers(r);
+        return false;
     }
     while (r->query.is_probe && !r->has_begun) step_main(r);
     if (r->query.is_probe) return false;

@@ -3,18 +3,24 @@
 #pragma once
 
 #include "common/history/stream.h"
+#include "common/json/value.h"
 #include "worker/runtime/runner.h"
 
-struct history_query { /* The strings are copied. */
+struct history_query { /* The reader copies the strings and the array. */
     const char *feed_id; /* Names the files. It is the id of the carrier for a member of a shared feed. */
     const char *pipeline_id, *name;
     uint64_t since_ms, until_ms;
     struct history_position after; /* The records up to here were read elsewhere. Zero at first. */
     struct history_position stop; /* Ends the stream like a gap, because the rest is read elsewhere. */
+    /* The last position of some epochs, as a JSON array of [epoch, index], or NULL. Later records are ignored. */
+    const struct json *takeovers;
     bool is_only_injected; /* Omits the records that every hash shard has. */
     bool wants_state; /* Starts the stream at the last snapshot before `since_ms`, and includes HISTORY_STATE. */
     bool is_primary; /* The log ends with the journal on this worker. */
     bool is_probe; /* Only HISTORY_BEGIN is needed. */
+    /* The stream is one HISTORY_BEGIN. Its payload has each position at which a later epoch continued the log on this
+     * worker. The index is UINT64_MAX if that epoch started with outdated state. */
+    bool wants_takeovers;
 };
 
 struct history_reader;
