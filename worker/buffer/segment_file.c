@@ -5,6 +5,8 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
+#include <pthread.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
@@ -19,6 +21,8 @@
 #define ID_DIGITS 16
 #define PARTIAL ".part"
 #define UNSYNCED ".new"
+#define SYNC_THREADS_MAX 32u
+#define SYNCS_PER_THREAD 2u /* Fewer files do not justify another thread. */
 
 const char *segment_directory(struct text_builder *out, const char *state_dir, const char *pipeline_id)
 {
@@ -119,10 +123,11 @@ static void close_directory(DIR *directory)
 }
 
 /* The file may be gone, because another thread has synced or deleted it. */
-static bool sync_file(int directory, const char *name)
+static bool sync_file(int directory, uint64_t id)
 {
-    char synced[ID_DIGITS + 1];
-    (void)snprintf(synced, sizeof synced, "%.*s", ID_DIGITS, name);
+    char synced[ID_DIGITS + 1], name[ID_DIGITS + sizeof UNSYNCED];
+    (void)snprintf(synced, sizeof synced, "%016" PRIx64, id);
+    (void)snprintf(name, sizeof name, "%s" UNSYNCED, synced);
     int fd = openat(directory, name, O_WRONLY | O_CLOEXEC | O_NONBLOCK);
     if (fd < 0) return errno == ENOENT;
     bool is_synced = fdatasync(fd) == 0 && (renameat(directory, name, directory, synced) == 0 || errno == ENOENT);
@@ -132,15 +137,46 @@ static bool sync_file(int directory, const char *name)
     return is_synced;
 }
 
+struct sync_work { /* Shared by the threads that sync the files of one directory. */
+    int directory;
+    const uint64_t *ids;
+    size_t count;
+    atomic_size_t next;
+    atomic_int error;
+};
+
+static void *sync_remaining(void *arg)
+{
+    struct sync_work *work = arg;
+    for (size_t i; work->error == 0 && (i = work->next++) < work->count;)
+        if (!sync_file(work->directory, work->ids[i])) work->error = errno;
+    return NULL;
+}
+
+/* Concurrent syncs share the disk's flushes. If a thread cannot be started, the others take its files. */
+static bool sync_files(int directory, const struct bytes_buffer *ids)
+{
+    struct sync_work work = {.directory = directory, .ids = (void *)ids->data, .count = ids->length / sizeof(uint64_t)};
+    pthread_t threads[SYNC_THREADS_MAX];
+    size_t started = 0;
+    for (size_t i = 1; i < work.count / SYNCS_PER_THREAD && started < SYNC_THREADS_MAX; i++)
+        started += pthread_create(&threads[started], NULL, sync_remaining, &work) == 0;
+    (void)sync_remaining(&work);
+    while (started > 0) (void)pthread_join(threads[--started], NULL);
+    errno = work.error;
+    return work.error == 0;
+}
+
 bool segment_files_sync(const char *path)
 {
+    OWNED(bytes_buffer) unsynced = {0};
     DIR *directory = opendir(path);
     if (directory == NULL) return errno == ENOENT;
     uint64_t id;
-    bool is_synced = true;
-    for (const char *name; is_synced && (name = next_file(directory, &id)) != NULL;)
-        if (strcmp(name + ID_DIGITS, UNSYNCED) == 0) is_synced = sync_file(dirfd(directory), name);
-    is_synced = is_synced && errno == 0 && fsync(dirfd(directory)) == 0 && file_sync_parent_directory(path);
+    for (const char *name; (name = next_file(directory, &id)) != NULL;)
+        if (strcmp(name + ID_DIGITS, UNSYNCED) == 0) bytes_buffer_append(&unsynced, &id, sizeof id);
+    bool is_synced = errno == 0 && sync_files(dirfd(directory), &unsynced) && fsync(dirfd(directory)) == 0 &&
+                     file_sync_parent_directory(path);
     close_directory(directory);
     return is_synced;
 }

@@ -203,6 +203,21 @@ TEST(incomplete_file_is_never_marked_as_synced_and_is_deleted)
     worker_close(&w);
 }
 
+TEST(a_sync_covers_every_file_of_a_large_backlog)
+{
+    struct worker w;
+    OWNED(text_builder) path = {0};
+    worker_open(&w, true);
+    for (uint64_t id = 1; id <= 200; id++) CHECK(segment_file_write(w.buffer.directory, id, bytes_of("records", 7)));
+    CHECK(segment_files_sync(w.buffer.directory));
+    for (unsigned id = 1; id <= 200; id++) {
+        text_builder_clear(&path);
+        text_append_format(&path, "%s/%016x", w.buffer.directory, id);
+        CHECK(access(path.data, F_OK) == 0);
+    }
+    worker_close(&w);
+}
+
 TEST(interrupted_copies_do_not_accumulate_files)
 {
     struct worker w;
