@@ -5,6 +5,7 @@
 #include "common/base/bytes.h"
 #include "common/base/mem.h"
 #include "common/catalog/connector_params.h"
+#include "common/model/file_bundle.h"
 #include "common/vpl/syntax/secrets.h"
 
 static const struct json *stored_spec(const struct rules_merge *merge)
@@ -298,6 +299,40 @@ static bool needs_dry_run(const struct rules_merge *merge, const struct part *pa
                                  strstr(json_text_or(stored_pipeline(merge, part), "source", ""), CONNECTOR_MASK));
 }
 
+static bool is_zone(const struct json *file)
+{
+    return text_starts_with(text_of(json_key(file)), PROGRAM_ZONE_FILE_PREFIX);
+}
+
+static bool has_zones(const struct json *pipeline)
+{
+    const struct json *file = json_first(json_get(pipeline, "files"));
+    while (file != NULL && !is_zone(file)) file = json_next(file);
+    return file != NULL;
+}
+
+/* Gives a pipeline of the draft its stored time zone rules. Newer rules would look like a change of its file. */
+static void keep_zones(struct draft *draft, const struct json *stored, const char *name)
+{
+    OWNED(text_builder) out = {0};
+    struct json_writer w = json_writer_of(&out);
+    struct json *pipeline;
+    if (json_parse_trusted(&pipeline, text_of(map_get_cstr(&draft->changes, name))) != 0) return;
+    const struct json *files = json_get(pipeline, "files");
+    json_begin_object(&w);
+    for (const struct json *field = json_first(pipeline); field != NULL; field = json_next(field))
+        if (field != files) json_field_value(&w, json_key(field), field);
+    json_field_object(&w, "files");
+    for (const struct json *file = json_first(files); file != NULL; file = json_next(file))
+        json_field_value(&w, json_key(file), file);
+    for (const struct json *file = json_first(json_get(stored, "files")); file != NULL; file = json_next(file))
+        if (is_zone(file) && json_get(files, json_key(file)) == NULL) json_field_value(&w, json_key(file), file);
+    json_end_object(&w);
+    json_end_object(&w);
+    draft_put(draft, name, text_builder_cstr(&out));
+    json_free(pipeline);
+}
+
 /* Sets *is_same if applying one part would change nothing. If `only` is NULL, tests all that need a dry run. */
 static int dry_run(const struct rules_merge *merge, struct client *client, const struct spec_item *item,
                    const struct part *only, bool *is_same)
@@ -307,7 +342,9 @@ static int dry_run(const struct rules_merge *merge, struct client *client, const
     PARTS_EACH (part, &item->parts) {
         struct part unnamed = *part;
         unnamed.rule = NULL;
-        if (only == NULL ? needs_dry_run(merge, part) : part == only) draft_add(&draft, merge, item, &unnamed);
+        if (only == NULL ? !needs_dry_run(merge, part) : part != only) continue;
+        draft_add(&draft, merge, item, &unnamed);
+        if (part->has_zones) keep_zones(&draft, stored_pipeline(merge, part), part->name);
     }
     *is_same = draft.changes.count == 0 && draft.settings == NULL;
     if (*is_same) return EXIT_OK;
@@ -329,6 +366,7 @@ static int compare_group(struct client *client, const struct spec_item *item)
         const struct json *stored = part->kind == PART_SETTINGS ? NULL : stored_pipeline(&merge, part);
         append_program(&program, stored, json_get(stored, "files"));
         part->deployed_hash = stored == NULL ? 0 : bytes_hash(BYTES_HASH_SEED, program.data, program.length);
+        part->has_zones = has_zones(stored);
         part->is_deployed =
             part->kind == PART_SETTINGS ? stored_spec(&merge) != NULL : rules_is_in_spec(part, stored_spec(&merge));
     }

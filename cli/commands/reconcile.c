@@ -177,8 +177,10 @@ static int decide_part(struct pass *pass, const struct spec_item *item, struct p
     file_record_put(&pass->after, key.data,
                     (struct file_entry){state, is_accepted ? facts.content : before->accepted, facts.content,
                                         facts.deployed, 0, part->path, state == FILE_REJECTED ? before->cause : NULL});
+    /* Applying an unchanged program makes the coordinator read its time zones again. */
+    bool refreshes_zones = state == FILE_IN_EFFECT && part->has_zones && (pass->is_save || before->state == FILE_DUE);
     if (!part_has_failed(part) || state == FILE_OVERRIDDEN)
-        part->status = state == FILE_DUE ? PART_PENDING : PART_SKIPPED;
+        part->status = state == FILE_DUE || refreshes_zones ? PART_PENDING : PART_SKIPPED;
     pass->has_work |= part->status == PART_PENDING || (part->rule != NULL && is_accepted && facts.deployed != 0);
     return exit_code;
 }

@@ -6,6 +6,7 @@ import json
 import os
 import pathlib
 import re
+import shutil
 import signal
 import socket
 import ssl
@@ -358,6 +359,33 @@ def test_other_changes_stay_until_the_file_changes_or_is_applied(tmp_path, plant
         cli("apply", "site", "--prune", "--yes")
         expect_files(site)
         assert pipelines() == ["hot", "total"]
+
+
+def test_a_start_refreshes_the_time_zones_of_the_files_that_are_in_effect(tmp_path, plant):
+    def rule(topic):
+        return (
+            f'stream Z = E.from(plant, topic: "{topic}").aggregate(n: count())'
+            '.emit(n, zone: format_time(@2026-07-01, "%Z", "Plant")).to(plant, topic: "out", qos: 2)\n'
+        )
+
+    def results():
+        return [(output["n"], output["zone"]) for output in map(plant.exchange, ("rule", "listed", "edited"))]
+
+    listed = {"name": "hall", "pipelines": [{"name": "p", "source": rule("listed")}]}
+    (plant.site / "hall.json").write_text(json.dumps(listed))
+    (plant.site / "zone.vpl").write_text(rule("rule"))
+    (plant.site / "edited.vpl").write_text(rule("edited"))
+    shutil.copy("/usr/share/zoneinfo/Europe/Berlin", tmp_path / "Plant")
+    site = RunProcess(tmp_path, "site", env={"TZDIR": str(tmp_path)})
+    with site:
+        site.api.put("pipelines/site/edited?wait=9", {"source": rule("edited") + "# edited\n"}).require_success()
+        assert results() == [(1, "CEST")] * 3
+    shutil.copy("/usr/share/zoneinfo/Asia/Tokyo", tmp_path / "Plant")
+    with site:
+        assert results() == [(2, "JST"), (2, "JST"), (2, "CEST")]
+        assert [
+            condition["file"] for condition in site.api.get("conditions").json["conditions"] if "file" in condition
+        ] == ["site/edited.vpl"]
 
 
 def test_a_file_that_is_reverted_after_a_crash_during_its_save_is_applied(tmp_path, plant):
