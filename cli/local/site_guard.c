@@ -124,7 +124,7 @@ static const char *protection(void *self, const char *path)
 /* If --workdir is inside the state directory, only the folders of the daemons and the audit log are protected. */
 static void add_state(struct site_guard *guard)
 {
-    static const char *const names[] = {"coordinator", "worker", "audit.log", "audit.log.1"};
+    static const char *const names[] = {"worker", "coordinator", "audit.log", "audit.log.1"};
     OWNED(text_builder) prefix = {0}, workdir = {0};
     char *state = workdir_resolve(guard->state_dir);
     char *root = guard->workdir.path == NULL ? NULL : workdir_resolve(guard->workdir.path);
@@ -148,6 +148,7 @@ void site_guard_init(struct site_guard *guard)
     guard->workdir.self = guard;
     (void)pthread_mutex_init(&guard->lock, NULL);
     add_state(guard);
+    guard->workdir.state_dir = guard->state.items[0]; /* The worker's folder. */
     text_append_format(&log, "/proc/%d/fd/%d", (int)getpid(), STDERR_FILENO);
     site_guard_add(guard, log.data);
     if (guard->workdir.path != NULL) scan(guard);

@@ -7,8 +7,10 @@
 #include <limits.h>
 #include <stdlib.h>
 #include <sys/stat.h>
+#include <sys/statvfs.h>
 #include <unistd.h>
 
+#include "common/base/limits.h"
 #include "common/base/mem.h"
 
 #define LINKS_MAX 40u /* The limit of Linux. */
@@ -149,4 +151,26 @@ int workdir_open(const struct workdir *workdir, const char *path, int *fd, struc
     else if (opened >= 0)
         (void)close(opened);
     return rc;
+}
+
+/* ---- Free space ---- */
+
+static bool is_low(const struct statvfs *disk, size_t bytes)
+{
+    return disk->f_blocks > 0 && (uint64_t)disk->f_bavail * disk->f_frsize < LIMIT_BUFFER_FREE_DISK_BYTES + bytes;
+}
+
+/* Device numbers cannot identify a file system, because its subvolumes and overlays have their own. Two directories
+ * count as sharing one if they report the same size, and both are low on space. */
+int workdir_check_space(const struct workdir *workdir, int fd, size_t bytes, struct text_builder *why)
+{
+    struct statvfs own, state;
+    if (workdir->state_dir == NULL || fstatvfs(fd, &own) != 0 || !is_low(&own, bytes) ||
+        statvfs(workdir->state_dir, &state) != 0 || state.f_blocks != own.f_blocks || !is_low(&state, bytes))
+        return 0;
+    text_append_format(why,
+                       "the last %u MiB of the disk are reserved for the site's state; free disk space, or move "
+                       "--workdir to another disk",
+                       (unsigned)(LIMIT_BUFFER_FREE_DISK_BYTES >> 20));
+    return ERR_FULL;
 }

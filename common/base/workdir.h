@@ -7,6 +7,7 @@
 
 struct workdir {
     const char *path; /* The value of --workdir. If it is NULL, no file may be written. */
+    const char *state_dir; /* Files on the same file system leave space for it. May be NULL. */
     /* Returns why the file at the resolved `path` must not be written, as a static string, or NULL. Thread-safe. The
      * function may be NULL. */
     const char *(*protection)(void *self, const char *path);
@@ -22,3 +23,6 @@ MUST_CHECK int workdir_check(const struct workdir *workdir, const char *path, st
 /* Checks `path`, creates the file if it is missing, and opens it for appending. The caller closes *fd. Returns
  * ERR_FORBIDDEN or ERR_IO with a description in *why. */
 MUST_CHECK int workdir_open(const struct workdir *workdir, const char *path, int *fd, struct text_builder *why);
+/* Returns ERR_FULL, with the reason and the fix in *why, if appending `bytes` to the open file would leave less than
+ * LIMIT_BUFFER_FREE_DISK_BYTES on the file system of the state directory. */
+MUST_CHECK int workdir_check_space(const struct workdir *workdir, int fd, size_t bytes, struct text_builder *why);

@@ -103,13 +103,13 @@ def free_port(count=1):
                 return ports[0]
 
 
-def on_small_disk(folder):
-    """Creates `folder` and returns a command prefix that mounts a private 64 MiB tmpfs on it."""
+def on_small_disk(folder, mib=64):
+    """Creates `folder` and returns a command prefix that mounts a private tmpfs on it."""
     folder.mkdir()
     namespace = ["unshare", "--mount", "--propagation", "private"] + (
         [] if os.geteuid() == 0 else ["--user", "--map-root-user"]
     )
-    return [*namespace, "sh", "-c", f'mount -t tmpfs -o size=64m tmpfs {folder} && exec "$@"', "sh"]
+    return [*namespace, "sh", "-c", f'mount -t tmpfs -o size={mib}m tmpfs {folder} && exec "$@"', "sh"]
 
 
 class Process:

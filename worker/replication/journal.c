@@ -10,6 +10,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/buffer/segment_file.h"
+#include "worker/buffer/state_dir.h"
 #include "worker/connectors/api/activity.h"
 #include "worker/replication/fork_snapshot.h"
 #include "worker/replication/standby.h"
@@ -44,6 +45,9 @@ struct journal {
     struct sync_task task; /* A write that syncs. */
     struct write_result written;
     uv_timer_t timer; /* The next tick, or the next retry after a write error. */
+    /* Backlogs can no longer use the disk, so snapshots contain them. The journal is then compacted sooner, so that it
+     * fits into the remaining space together with its successor. */
+    bool is_disk_low;
     bool has_ticked; /* The next check of the size uses COMPACT_AT_TICK_BYTES. */
     uint64_t rewrite_ms; /* The duration of the last rewrite. */
     uint64_t compact_at_ms; /* Loop time before which a failed compaction is not repeated. */
@@ -264,7 +268,9 @@ static void on_compacted(void *self, struct bytes_buffer *snapshot)
 static bool is_larger(const struct journal *j, uint64_t bytes_min)
 {
     uint64_t freed_bytes = j->file->status.committed_bytes + j->replication->buffer.obsolete_bytes;
-    return freed_bytes >= bytes_min && freed_bytes / COMPACT_FACTOR >= j->file->snapshot_bytes;
+    uint64_t snapshot_bytes = j->file->snapshot_bytes;
+    return freed_bytes >= bytes_min &&
+           freed_bytes >= (j->is_disk_low ? snapshot_bytes + snapshot_bytes / 2 : snapshot_bytes * COMPACT_FACTOR);
 }
 static void compact_if_larger(struct journal *j)
 {
@@ -340,6 +346,7 @@ static void on_timer(uv_timer_t *timer)
     }
     if (j->replication->journal_errno != 0) schedule_tick(j); /* Until the compaction succeeds. */
     start_sync(j);
+    j->is_disk_low = segment_files_available_bytes(state_dir_follow(j->replication->state_dir)) == 0;
     j->has_ticked = uv_now(timer->loop) >= j->tick_compacts_at_ms && j->compaction == NULL && j->compacted == NULL;
     if (!j->has_ticked && is_larger(j, COMPACT_AT_TICK_BYTES)) schedule_tick(j);
     compact_if_larger(j);

@@ -2,11 +2,12 @@
 import itertools
 import json
 import os
+import pathlib
 
 
 from tests.harness.cluster import Broker
 from tests.harness.load import new_client
-from tests.harness.process import wait_until
+from tests.harness.process import on_small_disk, wait_until
 from tests.harness.run_process import RunProcess
 
 IDLE = "stream S = timer(1h).emit(x: 1)\n"
@@ -141,6 +142,23 @@ def test_a_sink_compacts_only_valid_json(tmp_path):
         for name, results in ("binary", unchanged), ("text", [*unchanged[1:-1], b"[1,2]"]):
             path, expected = tmp_path / name, b"\n".join(results) + b"\n"
             wait_until(lambda: path.exists() and path.read_bytes() == expected, what=name)
+
+
+def test_a_sink_leaves_disk_space_for_the_state_and_then_catches_up(tmp_path):
+    write(tmp_path, {"rule": IDLE})
+    site = RunProcess(tmp_path, "rule", "--workdir", "disk", "--state-dir", "disk/state")
+    site.argv[:0] = on_small_disk(tmp_path / "disk", 300)
+    with site:
+        disk = pathlib.Path(f"/proc/{site.pid}/root{tmp_path}/disk")
+        writer = Writer(site, "results")
+        writer.send("before")
+        wait_until(lambda: lines(disk / "results") == ["before"], what="the first result")
+        (disk / "other").write_bytes(bytes(50 << 20))
+        writer.send("during")
+        wait_until(lambda: reports(site, "reserved for the site's state"), 30, "the condition")
+        assert lines(disk / "results") == ["before"]
+        (disk / "other").unlink()
+        wait_until(lambda: lines(disk / "results") == ["before", "during"], 60, "the queued result")
 
 
 def test_a_running_sink_notices_what_becomes_of_its_file(tmp_path):

@@ -106,6 +106,10 @@ static void write_to_file(struct sink *sink)
 {
     bool is_due = sink->written < sink->lines.length && uv_now(sink->timer.loop) >= sink->reopen_at_ms;
     if (sink->path != NULL && (is_due || sink->phase == FILE_CONNECTING)) open_file(sink);
+    size_t pending = sink->lines.length - sink->written;
+    if (sink->path != NULL && pending > 0 && sink->phase != FILE_FAILED &&
+        workdir_check_space(sink->queue.base.options.workdir, sink->fd, pending, &sink->error) != 0)
+        sink->phase = FILE_FAILED;
     while (sink->written < sink->lines.length && sink->phase != FILE_FAILED) {
         ssize_t count = write(sink->fd, sink->lines.data + sink->written, sink->lines.length - sink->written);
         if (count > 0)
