@@ -381,6 +381,29 @@ def test_tls_verifies_the_server_and_presents_a_client_certificate(scene, db, se
 # ---- Operations and faults ----
 
 
+def test_retries_for_a_missing_table_keep_their_connection(scene, db):
+    db.sql("CREATE TABLE t (seq int)")
+    scene.connect()
+    scene.put('.emit(seq).to(db, table: "t")')
+    scene.send([0])
+    db.wait_rows("SELECT seq FROM t", 1)
+    db.sql("ALTER TABLE t RENAME TO gone")
+    scene.send([1])
+    scene.wait_error("does not exist")
+    backends, attempts = set(), set()
+
+    def observe():
+        rows = db.sql("SELECT pid, query_start FROM pg_stat_activity WHERE application_name = 'perun'")
+        backends.update(pid for pid, _ in rows)
+        attempts.update(rows)
+        return len(attempts) >= 4
+
+    wait_until(observe, 60, "several attempts", every=0.2)
+    assert len(backends) == 1
+    db.sql("ALTER TABLE gone RENAME TO t")
+    assert db.wait_rows("SELECT seq FROM t ORDER BY seq", 2) == [(0,), (1,)]
+
+
 def test_rows_stay_exact_through_edits_rescales_resets_and_redeployment(scene, db):
     db.sql("CREATE TABLE t (seq int, n int)")
     counts = '.partition_by(seq).aggregate(seq, n: count()).to(db, table: "t")'

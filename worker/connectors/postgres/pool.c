@@ -21,12 +21,14 @@
 #define CHECK_MS_PER_JOB 250u /* Limits the rate of checks, so that many idle sinks keep neither side busy. */
 #define IDLE_MARGIN_MS 5000u /* A connection outlasts the check interval, so that idle sinks keep one. */
 #define REFUSAL_MS 5000u /* After a failed connection attempt, jobs use the existing connections for this time. */
+#define RENEWAL_MS 60000u /* A connection outlasts errors in the schema for this time. */
 #define CLOSE_MS 1000u /* An idle backend exits within this time. */
 #define RESPONSIVE_MS 1000u
 #define LOCK_TIMEOUT_MS 20u
 #define WAITER_LOCK_TIMEOUT_MS 400u /* A row lock can take two such waits. */
 #define WAITER_MS 10000u /* A job remains a waiter for this time after a conflict. */
 #define RETRY_MS_MAX 2000u
+#define SCHEMA_ERRORS "42 3F"
 
 static const struct {
     uint32_t slots, waiters;
@@ -46,6 +48,7 @@ struct pg_slot {
     char *login; /* Of the latest job. */
     /* A job has failed on the connection. A new one may succeed, because it gets the role's current settings. */
     bool is_suspect;
+    uint64_t connected_ms; /* Monotonic time. */
     struct pg_link link; /* Its cancel_fd also wakes the idle thread. */
     bool has_thread;
     uv_thread_t thread;
@@ -241,6 +244,7 @@ static bool connect_slot(struct pg_slot *slot, struct pg_session *session)
 {
     slot->phase = SLOT_CONNECTING;
     slot->is_suspect = false;
+    slot->connected_ms = clock_monotonic_ms();
     session->host = slot->pool->host;
     (void)pthread_mutex_unlock(&mutex);
     pg_link_close(&slot->link, CLOSE_MS);
@@ -305,6 +309,13 @@ static enum pg_job_phase connect_and_work(struct pg_slot *slot, struct pg_job *j
     return connect_slot(slot, &job->session) ? work(job) : handle_refusal(job);
 }
 
+/* A missing table, column or privilege is almost never the fault of the connection. Only a changed search_path of the
+ * role needs a new one. */
+static bool needs_new_connection(const struct pg_slot *slot, const struct pg_session *session)
+{
+    return !pg_failed_with(session, SCHEMA_ERRORS) || clock_monotonic_ms() - slot->connected_ms >= RENEWAL_MS;
+}
+
 static void run_job(struct pg_slot *slot)
 {
     struct pg_job *job = slot->job;
@@ -312,12 +323,13 @@ static void run_job(struct pg_slot *slot)
     job->session.link = &slot->link;
     enum pg_job_phase outcome = connect_and_work(slot, job);
     job->session.link = NULL;
+    bool is_suspect = outcome == PG_FAILED && (job->is_closing || needs_new_connection(slot, &job->session));
     /* The last connection stays after a failure, because the server may refuse a new one. */
-    bool is_kept = slot->phase == SLOT_BUSY && slot->link.connection != NULL &&
-                   (outcome != PG_FAILED || count_slots(job).open == 0);
+    bool is_kept =
+        slot->phase == SLOT_BUSY && slot->link.connection != NULL && (!is_suspect || count_slots(job).open == 0);
     /* The backend of a cancelled job exits only after its statement. */
     uint32_t close_ms = CLOSE_MS + (job->is_closing ? job->session.timeout_ms : 0);
-    slot->is_suspect |= outcome == PG_FAILED && !job->is_closing;
+    slot->is_suspect |= is_suspect && !job->is_closing;
     slot->job = NULL;
     if (outcome == PG_QUEUED) {
         job->phase = PG_QUEUED;
