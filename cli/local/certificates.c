@@ -8,7 +8,7 @@
 
 #include "common/base/macros.h"
 
-#define VALID_DAYS 3653
+#define VALID_DAYS 18263 /* 50 years, because a CA cannot be renewed. */
 #define BACKDATED_DAYS 30
 #define SERIAL_BITS 127
 #define NAME_SUFFIX_DIGITS 8

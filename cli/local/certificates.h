@@ -3,7 +3,7 @@
 
 #include "common/base/text.h"
 
-/* The CA is valid for ten years, and also for the month before its creation, because other clocks may be behind. */
+/* The CA is valid for 50 years, and also for the month before its creation, because other clocks may be behind. */
 void certificates_create_ca(struct text_builder *cert, struct text_builder *key);
 bool certificates_is_ca(const char *cert, const char *key); /* True if both are intact and belong together. */
 /* Appends a certificate for an IP address or a host name, followed by its new key. It has the validity period of the
