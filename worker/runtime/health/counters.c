@@ -179,8 +179,7 @@ static void log_budget(struct runner *runner)
     log_once(EVENT_STATE_BUDGET_REACHED,
              "pipeline=%s rejected=%" PRIu64 " state_bytes=%" PRIu64 " budget_bytes=%" PRIu64 " fix=%s",
              log_quote(runner->label), runner->data->rejected, pipeline_memory_bytes(runner->pipeline),
-             pipeline_budget_bytes(runner->pipeline),
-             log_quote("raise state.budget, or use shorter windows or more replicas with a partition_key"));
+             pipeline_budget_bytes(runner->pipeline), log_quote(condition_def(CONDITION_STATE_AT_LIMIT).fix));
 }
 
 static void log_discarded(struct runner *runner)
