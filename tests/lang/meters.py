@@ -78,23 +78,30 @@ def growths(readings, max_per_hour=math.inf):
     mark = old_mark = None
     run, added, level_start = [], [], 0
     for time, v in readings:
-        mark, regrowth = mark or (time, v), sum(added[level_start:])
+        mark, rested = mark or (time, v), 0
+        is_coarse = mark[1] <= 1000 * min(filter(None, added), default=0)
+        if is_coarse and run and run[0][1] == 0 and time - run[-1][0] >= 3 * HOUR_S and run[-1][1] < mark[1]:
+            old_mark, level_start, mark, rested, run = mark[1], len(added), run[-1], run[-1][1], []
+            added.append(rested)
+        regrowth = sum(added[level_start:])
         if old_mark is not None and v >= old_mark:
-            mark, old_mark = (mark[0], min(v, old_mark + regrowth)) if v - mark[1] > 10 * regrowth else mark, None
-        run = [*run, (time, v)] if run and is_possible(run[-1], (time, v)) else [(time, v)]
+            is_glitch = v - mark[1] > 10 * max(regrowth, v - old_mark)
+            mark, old_mark = (mark[0], min(v, old_mark + regrowth)) if is_glitch else mark, None
+        if not run or v != run[-1][1]:
+            run = [*run, (time, v)] if run and is_possible(run[-1], (time, v)) else [(time, v)]
         if is_possible(mark, (time, v)):
             growth = v - mark[1]
         elif v < mark[1] <= 10 * min(filter(None, added), default=0):
             growth = v
-        elif len({value for _, value in run}) == 4:
+        elif len(run) == 4:
             growth = v if run[0][1] <= 10 * (v - run[0][1]) else v - run[0][1]
             old_mark, level_start = mark[1], len(added)
         else:
-            yield 0
+            yield rested
             continue
         mark, run = mark if v == mark[1] else (time, v), []
         added.append(growth)
-        yield growth
+        yield rested + growth
 
 
 def total_of(growth):

@@ -9,7 +9,7 @@ def growths(values, old_count):
         is_old, growth = index < old_count, 0
         near, steps, rises = (0.9, 100, 1) if is_old else (1, 10, 3)
         if old_mark is not None and v >= near * old_mark:
-            if v - mark > steps * regrowth:
+            if v - mark > steps * max(regrowth, 0 if is_old else v - old_mark):
                 mark = old_mark + regrowth if is_old else min(v, old_mark + regrowth)
             old_mark = None
         run = [*run, v] if run and v >= run[-1] else [v]

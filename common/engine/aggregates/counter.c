@@ -5,7 +5,9 @@
 #include <math.h>
 
 #define FEW_STEPS 10 /* A distance of at most this many steps can be real use. */
+#define COARSE_STEPS 1000 /* A counter with at most this many steps may not rise three times in a day. */
 #define HOUR_MS 3600000.0
+#define REST_MS (3 * HOUR_MS) /* The time without a change that confirms the reset of a coarse counter. */
 
 static struct value load(struct counter_number number)
 {
@@ -46,19 +48,27 @@ static void check_return(struct counter *counter, struct value *mark, struct val
 {
     struct value old_mark = load(counter->old_mark), regrowth = load(counter->regrowth);
     if (value_is_null(old_mark) || is_above(old_mark, reading)) return;
-    if (!is_few_steps(value_subtract(reading, *mark), value_as_double(regrowth))) {
+    double step = fmax(value_as_double(regrowth), value_as_double(value_subtract(reading, old_mark)));
+    if (!is_few_steps(value_subtract(reading, *mark), step)) {
         struct value booked = sum_of(old_mark, regrowth);
         *mark = is_above(booked, reading) ? reading : booked;
     }
     counter->old_mark = counter->regrowth = (struct counter_number){0};
 }
 
+/* Returns null if there is no run. */
+static struct value last_of_run(const struct counter *counter)
+{
+    return load(counter->run_rises > 0 ? counter->run_last : counter->run_first);
+}
+
 /* Continues the run or starts one. Returns true if the run has become a new level. */
 static bool extend_run(struct counter *counter, struct counter_reading reading)
 {
-    struct value last = load(counter->run_rises > 0 ? counter->run_last : counter->run_first);
+    struct value last = last_of_run(counter);
     if (!value_is_null(last) && is_possible(last, counter->run_ms, reading)) {
-        counter->run_rises += is_above(reading.value, last);
+        if (!is_above(reading.value, last)) return false;
+        counter->run_rises++;
     } else {
         counter->run_first = store(reading.value);
         counter->run_rises = 0;
@@ -85,14 +95,29 @@ static struct value accept_reading(struct counter *counter, struct value *mark, 
     return growth;
 }
 
-struct value counter_add_reading(struct counter *counter, struct value *mark, struct counter_reading reading,
-                                 uint32_t *impossible_rises)
+static struct value accept_level(struct counter *counter, struct value *mark, struct counter_reading reading,
+                                 struct value growth)
+{
+    counter->old_mark = store(*mark);
+    counter->regrowth = store(value_int(0));
+    return accept_reading(counter, mark, reading, growth);
+}
+
+/* A coarse counter was reset if it fell to zero and its run has not changed for REST_MS. Returns the growth. */
+static struct value check_rest(struct counter *counter, struct value *mark, int64_t now_ms)
+{
+    struct value first = load(counter->run_first), last = last_of_run(counter);
+    bool has_rested =
+        !value_is_null(first) && value_as_double(first) <= 0 && (double)now_ms - (double)counter->run_ms >= REST_MS;
+    if (!has_rested || !is_above(*mark, last) || value_as_double(*mark) > COARSE_STEPS * counter->smallest)
+        return value_int(0);
+    return accept_level(counter, mark, (struct counter_reading){.value = last, .at_ms = counter->run_ms}, last);
+}
+
+static struct value growth_of(struct counter *counter, struct value *mark, struct counter_reading reading,
+                              uint32_t *impossible_rises)
 {
     struct value v = reading.value;
-    bool is_first = value_is_null(*mark) || value_as_double(*mark) < 0; /* A strict counter can be negative. */
-    if (is_first) *mark = v;
-    if (is_first || !counter->has_mark_ms) counter->mark_ms = is_first ? reading.at_ms : reading.previous_ms;
-    counter->has_mark_ms = true;
     check_return(counter, mark, v);
     if (is_possible(*mark, counter->mark_ms, reading))
         return accept_reading(counter, mark, reading, value_subtract(v, *mark));
@@ -103,9 +128,20 @@ struct value counter_add_reading(struct counter *counter, struct value *mark, st
     if (!extend_run(counter, reading)) return value_int(0);
     /* A level that is too high to have grown from zero is a correction or a replaced meter. */
     struct value first = load(counter->run_first), rise = value_subtract(v, first);
-    counter->old_mark = store(*mark);
-    counter->regrowth = store(value_int(0));
-    return accept_reading(counter, mark, reading, is_few_steps(first, value_as_double(rise)) ? v : rise);
+    return accept_level(counter, mark, reading, is_few_steps(first, value_as_double(rise)) ? v : rise);
+}
+
+struct value counter_add_reading(struct counter *counter, struct value *mark, struct counter_reading reading,
+                                 uint32_t *impossible_rises)
+{
+    bool is_first = value_is_null(*mark) || value_as_double(*mark) < 0; /* A strict counter can be negative. */
+    if (is_first) *mark = reading.value;
+    if (is_first || !counter->has_mark_ms)
+        counter->mark_ms = counter->run_ms = is_first ? reading.at_ms : reading.previous_ms;
+    counter->has_mark_ms = true;
+    struct value rested = check_rest(counter, mark, reading.at_ms);
+    struct value growth = growth_of(counter, mark, reading, impossible_rises);
+    return value_as_double(rested) > 0 ? sum_of(growth, rested) : growth;
 }
 
 bool counter_number_is_valid(struct counter_number number)

@@ -1,6 +1,6 @@
 /* The growth of a counter whose readings contain dips, spikes and resets. The VPL reference lists the rules under
- * "Counters". A single reading cannot distinguish a reset from a glitch, so a new level counts only after three rises.
- * The functions are pure. */
+ * "Counters". A single reading cannot distinguish a reset from a glitch, so a new level counts only after three rises,
+ * or after a coarse counter has fallen to zero and rested. The functions are pure. */
 #pragma once
 
 #include "common/engine/value/value.h"
@@ -19,7 +19,7 @@ struct counter {
     struct counter_number regrowth; /* The growth from that new level on. */
     double smallest; /* The smallest growth above zero. */
     struct counter_number run_last; /* The latest reading of the run, if it has rises. */
-    int64_t run_ms; /* The time of the run's latest reading. */
+    int64_t run_ms; /* The time at which the run last changed. */
     int64_t mark_ms; /* The time at which the mark last changed, if `has_mark_ms` is set. */
     uint32_t run_rises, has_mark_ms;
 };
