@@ -22,8 +22,6 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 
-/* Prefix of a comment at the top of an events file that passes extra flags to simulate. */
-#define FLAGS_PREFIX "# simulate: "
 #define ARGUMENTS_MAX 64u
 #define LINES_SHOWN 5u /* Maximum number of lines printed for each side of a diff. */
 
@@ -234,8 +232,9 @@ static void add_flags_from_events(struct arguments *to, const char *path)
         (void)text_cut(rest, '\n', &line, &rest);
         bool is_comment = text_trim(line).length == 0 || text_starts_with(line, "#") || text_starts_with(line, "//");
         if (!is_comment) return;
-        if (text_starts_with(line, FLAGS_PREFIX))
-            add_arguments(to, text_slice(line.data + sizeof FLAGS_PREFIX - 1, line.length - (sizeof FLAGS_PREFIX - 1)));
+        if (text_starts_with(line, SIMULATE_FLAGS_PREFIX))
+            add_arguments(to, text_slice(line.data + sizeof SIMULATE_FLAGS_PREFIX - 1,
+                                         line.length - (sizeof SIMULATE_FLAGS_PREFIX - 1)));
     }
 }
 static int open_memfd(void)

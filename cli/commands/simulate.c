@@ -562,8 +562,23 @@ static void run_out_site(struct simulations *site)
 }
 
 /* ---- Reading the input ---- */
+/* With --start, the `@` times are real arrival times, so the clock limits event times as it does on a worker. */
+static void detect_arrival_times(struct simulation *s, const struct event_batch *batch)
+{
+    if (LIKELY(!s->pipeline.is_replay || s->options->start == NULL || s->checkpoint != NULL)) return;
+    bool has_offset = false;
+    for (uint32_t i = 0; i < batch->count; i++) has_offset |= batch->events[i].offset_ms != EVENT_NO_TIME;
+    if (!has_offset) return;
+    RULES_EACH (rule, s->site)
+        for (struct simulation *each = rule; each != NULL; each = each->standby) {
+            each->pipeline.is_replay = false;
+            pipeline_end_replay(each->file.pipeline);
+        }
+}
+
 static void run_batch(struct simulation *s, const struct event_batch *batch, struct arena *arena)
 {
+    detect_arrival_times(s, batch);
     uint32_t ahead = pipeline_should_prefetch(s->file.pipeline) ? 0 : batch->count;
     for (uint32_t i = 0; i < batch->count && !has_stopped(s->site); i++) {
         for (; ahead < batch->count && ahead <= i + PIPELINE_PREFETCH_DISTANCE; ahead++) {

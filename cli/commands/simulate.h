@@ -7,6 +7,9 @@
 #include "common/json/value.h"
 #include "common/vpl/program/program.h"
 
+/* Prefix of a comment at the top of an events file that passes extra flags to simulate. */
+#define SIMULATE_FLAGS_PREFIX "# simulate: "
+
 struct simulate_options {
 #define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)
 #include "cli/commands/simulate_options.def"

@@ -272,6 +272,8 @@ void pipeline_fire_timers(struct pipeline *pipeline, int64_t until_ms);
 /* Advances the watermark to the newest event time, which releases all waiting events except those from the future. For
  * use after the last input. */
 void pipeline_drain_reorder_buffer(struct pipeline *pipeline);
+/* Clears pipeline_options.is_replay, for a caller that finds arrival times in its input. */
+void pipeline_end_replay(struct pipeline *pipeline);
 /* Emits all open windows and buffered events, in stream and operator order. For use after the last input. */
 void pipeline_flush(struct pipeline *pipeline);
 

@@ -124,6 +124,12 @@ static inline bool read_time(struct pipeline *p, const struct source *source, st
     return true;
 }
 
+void pipeline_end_replay(struct pipeline *p)
+{
+    p->options.is_replay = false;
+    p->watermark.is_capped = true;
+}
+
 /* A wall clock before the year 2000 is not set yet, so it proves nothing against a plausible time. */
 static bool is_too_far_ahead(const struct watermark *w, int64_t time_ms, int64_t ahead_ms_max)
 {

@@ -158,3 +158,17 @@ def test_arrival_times_limit_event_time_without_flags(tmp_path):
 def test_a_recording_without_the_requested_time_is_an_error(tmp_path, text, flags, parameters, message):
     result = replay(tmp_path, text, *flags, program=f'stream S = R.from(mq, topic: "m/+"{parameters}).emit(t)')
     assert result.returncode == 1 and message in result.stderr.decode(), result
+
+
+@pytest.mark.parametrize("flags", [[], ["--standby", "--restart-every", "1"]])
+def test_an_event_file_with_a_start_and_arrival_times_rejects_a_reading_from_2099(tmp_path, flags):
+    def run(header, arrival, *start):
+        times = ["2099-01-01T00:00:00Z", "2026-03-02T06:01:00Z", "2026-03-02T06:02:00Z"]
+        lines = [f'{arrival.format(i)}>m {{"ts":"{ts}"}}\n' for i, ts in enumerate(times)]
+        program = 'stream S = R.from(mq, topic: "m", time: ts).window(1h).aggregate(n: count())'
+        result = replay(tmp_path, header + "".join(lines), *flags, *start, program=program)
+        return [(row["timestamp"][:4], row["n"]) for row in map(json.loads, result.stdout.splitlines())]
+
+    header = "# simulate: --start 2026-03-02T06:00:00Z\n"
+    assert run(header, "@{}m ") == run("", "@{}m ", *header.split()[2:]) == [("2026", 2)]
+    assert run(header, "") == run("", "@{}m ") == [("2099", 1)]
