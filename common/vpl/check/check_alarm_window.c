@@ -1,5 +1,7 @@
 /* Connects each condition alarm with the last time window before it, so that the alarm follows a count down to zero.
- * If that is impossible and the alarm reads a count or a sum, the window needs `keep` (E128). */
+ * If that is impossible and the alarm reads a count or a sum, the window needs `keep` (E128).
+ *
+ * Also marks the tests of the alarm that the first window of a key must not satisfy merely by being short. */
 #include <inttypes.h>
 
 #include "common/base/clock.h"
@@ -10,11 +12,12 @@
 #define WORK_MAX 20000u /* Operators and expressions visited for one alarm. */
 #define BUILDERS_MAX 128u
 #define HINT_BYTES_MAX 1000u
+#define TESTS_MAX 64u /* The engine has one bit per test. */
 #define OTHER_KEY (UINT64_C(1) << 63)
 
 struct search { /* Walks upstream from one alarm. */
     struct checker *c;
-    const struct op *alarm;
+    struct op *alarm;
     const struct op *builders[BUILDERS_MAX]; /* The operators on the path that build new events, nearest first. */
     uint32_t work;
 };
@@ -24,6 +27,7 @@ struct path { /* The operators between the alarm and the current position. */
     struct expr *key; /* The alarm's key, or NULL for none. */
     uint32_t key_builder; /* The index of the first builder upstream of that key. */
     const char *obstacle; /* A stateful operator on the path, or NULL. */
+    bool is_thinned; /* A stateful operator on the path can drop, delay or combine the results. */
 };
 struct reader { /* An expression whose fields come from the builders in [first, end). */
     struct search *search;
@@ -82,6 +86,41 @@ static bool visit_aggregates(void *self, struct expr *expr)
     for (uint32_t i = 0; expr->kind == EXPR_ACCESS && !reader->is_found && i < expr->suffixes.count; i++)
         reader->is_found = reads_aggregate(*reader, expr->suffixes.items[i].name.text);
     return true;
+}
+
+/* ---- Tests of first windows ---- */
+
+static bool covers_whole_window(uint32_t aggregate)
+{
+    return !aggregate_has(aggregate, AGG_PICKS | AGG_BOUND);
+}
+
+/* A test is an operand of `and`, `or` and `not`. Numbers those that read an aggregate, and returns true if any does. */
+static bool mark_tests(struct reader reader, struct expr *expr, bool is_negated)
+{
+    enum opcode opcode = expr->kind == EXPR_CHAIN ? expr->links.items[0].opcode : expr->opcode;
+    if (opcode == OP_AND || opcode == OP_OR || opcode == OP_NOT) {
+        bool has_test = false;
+        for (uint32_t i = 0; i < expr->operands.count; i++)
+            has_test |= mark_tests(reader, expr->operands.items[i], is_negated != (opcode == OP_NOT));
+        return has_test;
+    }
+    uint32_t *count = &reader.search->alarm->alarm.settings.window_tests_count;
+    expr_visit(expr, visit_aggregates, &reader);
+    if (reader.is_found && expr->window_test == 0 && *count < TESTS_MAX) {
+        expr->window_test = (uint8_t)++ * count;
+        expr->is_negated_test = is_negated;
+    }
+    return reader.is_found;
+}
+
+/* After an operator such as `changed`, the first window may supply the only result, so the alarm must judge it. The
+ * search has a budget of its own, so that it cannot change which windows are connected. */
+static void connect_first_window(struct search search, struct path path, struct op *window)
+{
+    struct reader reader = {&search, 0, path.builders_count, false, covers_whole_window};
+    if (!path.is_thinned && search.builders[path.builders_count - 1]->group == NULL)
+        window->window.marks_first_window |= mark_tests(reader, search.alarm->alarm.when, false);
 }
 
 /* ---- Keys ---- */
@@ -238,6 +277,15 @@ static bool visit_prev(void *self, struct expr *expr)
     return !*(bool *)self;
 }
 
+static bool is_stateful(const struct op *op)
+{
+    static const enum op_id stateful[] = {OP_ID_WINDOW, OP_ID_AGGREGATE, OP_ID_DISTINCT, OP_ID_LIMIT,   OP_ID_FIRST,
+                                          OP_ID_DELAY,  OP_ID_CHANGED,   OP_ID_DEBOUNCE, OP_ID_THROTTLE};
+    for (size_t i = 0; i < ARRAY_COUNT(stateful); i++)
+        if (op_is(op, stateful[i])) return true;
+    return false;
+}
+
 /* Returns a description of the operator if it is stateful, and otherwise `obstacle`. A lookup only reads state. */
 static const char *obstacle_at(struct front *front, const struct op *op, const char *obstacle)
 {
@@ -246,11 +294,7 @@ static const char *obstacle_at(struct front *front, const struct op *op, const c
         expr_visit(op->args.items[i].value, visit_prev, &has_prev);
     if (obstacle != NULL) return obstacle;
     if (has_prev) return "`prev` or `latest`";
-    static const enum op_id stateful[] = {OP_ID_WINDOW, OP_ID_AGGREGATE, OP_ID_DISTINCT, OP_ID_LIMIT,   OP_ID_FIRST,
-                                          OP_ID_DELAY,  OP_ID_CHANGED,   OP_ID_DEBOUNCE, OP_ID_THROTTLE};
-    for (size_t i = 0; i < ARRAY_COUNT(stateful); i++)
-        if (op_is(op, stateful[i])) return front_format(front, "`%s`", op->info->name);
-    return NULL;
+    return is_stateful(op) ? front_format(front, "`%s`", op->info->name) : NULL;
 }
 
 static bool walk_upstream(struct search *search, struct path path, struct stream_decl *stream, uint32_t at);
@@ -272,20 +316,24 @@ static bool walk_upstream(struct search *search, struct path path, struct stream
         if (op->configures_source) continue;
         if (op_is(op, OP_ID_PROCESS) || op_is(op, OP_ID_ALARM) || !charge(search)) return false;
         if (op_is(op, OP_ID_PARTITION_BY) && !path.has_key)
-            path = (struct path){path.builders_count, true, key_of(op), path.builders_count, path.obstacle};
+            path = (struct path){path.builders_count, true,          key_of(op),
+                                 path.builders_count, path.obstacle, path.is_thinned};
         if (op_is(op, OP_ID_LOOKUP))
-            (void)walk_step(search, (struct path){path.builders_count, .obstacle = "a table"}, &op->step);
+            (void)walk_step(search, (struct path){path.builders_count, .obstacle = "a table", .is_thinned = true},
+                            &op->step);
         if (op_builds_event(op)) {
             if (path.builders_count == BUILDERS_MAX) return false;
             search->builders[path.builders_count++] = op;
         }
         while (op_is(op, OP_ID_AGGREGATE) && window > stream->ops.items && !op_is(window, OP_ID_WINDOW)) window--;
         if (op_is(window, OP_ID_WINDOW) && program_window_has_bounds(&window->window)) {
+            if (window != op) connect_first_window(*search, path, window);
             is_connected = window != op && connect_window(search, path, stream, window);
             stream->leads_to_alarm |= is_connected;
             return is_connected;
         }
         path.obstacle = obstacle_at(search->c->front, op, path.obstacle);
+        path.is_thinned |= is_stateful(op);
     }
     if (stream->source == SOURCE_JOIN || stream->matches.count > 0) path.obstacle = "a join or sequence";
     for (uint32_t i = 0; i < stream->steps.count; i++)
