@@ -344,6 +344,7 @@ void check_run(struct front *front, struct ast *ast)
     check_patterns(&c);
     check_streams(&c);
     check_topic_keys_vary(&c);
+    check_counters(&c);
     check_named_arguments(&c);
     check_shards(&c);
     check_partition_key(&c);

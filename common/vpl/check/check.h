@@ -414,6 +414,11 @@ void check_visit_function_fields(struct checker *c, const struct expr *expr, boo
 void check_topic_keys_vary(struct checker *c); /* Call it after all streams have been checked. */
 void check_alarm_inputs(struct checker *c, const struct stream_state *state); /* Call it directly after .alarm. */
 
+/* ---- Counters (check_counter.c) ---- */
+/* True for a checked call of a built-in function whose result repeats every day or week, such as hour(). */
+bool check_is_time_of_day(const struct checker *c, const struct expr *call);
+void check_counters(struct checker *c); /* Call it after all streams have been checked. */
+
 /* ---- Batches (check_unnest.c) ---- */
 void check_unnest(struct checker *c, struct stream_state *state, struct op *op);
 void check_unnest_sources(struct checker *c); /* Call it after all streams have been checked. */

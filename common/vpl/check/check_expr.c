@@ -39,7 +39,7 @@ static bool check_aggregated_condition(void *self, struct expr *expr)
 {
     struct checker *c = self;
     if (is_call(expr, "count") && expr->operands.count == 1 && expr_is_condition(expr->operands.items[0]))
-        report(c->front, W035, expr->at, "to count them, write `sum(v > 5)`",
+        report(c->front, W035, expr->at, "to count them, write `sum(v > 5) ?? 0`",
                "`count` applied to a condition does not count the events that satisfy it");
     return true;
 }
@@ -343,6 +343,7 @@ static void unknown_function(struct checker *c, const struct expr *call)
 
 static void check_reading_input(struct checker *c, struct scope *scope, const struct expr *call)
 {
+    if (scope->function != NULL) scope->function->reads_time_of_day |= check_is_time_of_day(c, call);
     if (!builtin_has(call->builtin, FN_READS_INPUT)) return;
     if (scope->kind == SCOPE_GLOBAL)
         report(c->front, E041, call->at, NULL, "a global cannot call `%.*s()`", TEXT_ARGS(call->name));
@@ -956,14 +957,16 @@ void check_globals(struct checker *c)
 static bool inherit_callee_effects(struct fn_decl *function)
 {
     bool has_read = function->reads != NULL, had_emit = function->has_emit, has_read_clock = function->reads_clock;
+    bool has_read_time_of_day = function->reads_time_of_day;
     for (uint32_t i = 0; i < function->calls.count; i++) {
         const struct fn_decl *called = function->calls.items[i];
         if (function->reads == NULL) function->reads = called->reads;
         function->has_emit |= called->has_emit;
         function->reads_clock |= called->reads_clock;
+        function->reads_time_of_day |= called->reads_time_of_day;
     }
     return has_read != (function->reads != NULL) || had_emit != function->has_emit ||
-           has_read_clock != function->reads_clock;
+           has_read_clock != function->reads_clock || has_read_time_of_day != function->reads_time_of_day;
 }
 
 /* Propagates event reads and emits from callees to their callers until a fixed point is reached. */

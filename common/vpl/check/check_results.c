@@ -83,9 +83,20 @@ static void check_early_input(struct checker *c, const struct result_flow *flow,
 }
 
 /* ---- Operators ---- */
+/* The ids of early results leave with their window, so the default has no effect if that lasts at most a day. */
+static void check_latest_keep(struct checker *c, const struct result_flow *flow, const struct op *op)
+{
+    if (c->front->errors > 0 || check_find_arg(&op->args, "keep") != NULL) return;
+    if (flow->early != NULL && flow->early->window.length <= op->window.keep) return;
+    report(c->front, W035, op->name.at,
+           "set `keep` to the longest time for which a device can be silent, such as `keep: 10m` or `keep: 365d`",
+           "`latest_by` forgets an id after one day without events");
+}
+
 static void follow_window(struct checker *c, struct result_flow *flow, const struct op *op)
 {
     const struct program_window *window = &op->window;
+    if (window->kind == PROGRAM_WINDOW_LATEST) check_latest_keep(c, flow, op);
     if (window->kind == PROGRAM_WINDOW_LATEST || window->is_trailing) return;
     bool is_aligned = window->kind == PROGRAM_WINDOW_TIME && !window->is_from_first;
     if (is_aligned && c->front->errors == 0 && flow->early == NULL) check_rollup(c, flow, op);
