@@ -37,6 +37,7 @@ nav:
       - how-to/webhook.md
       - how-to/alertmanager.md
       - how-to/influxdb.md
+      - how-to/meters.md
       - how-to/test-rules.md
       - how-to/backtest.md
       - how-to/recompute.md

@@ -1,0 +1,4 @@
+name: daily-rain
+pipelines:
+  - name: rule
+    source_file: rule.vpl

@@ -1,0 +1,4 @@
+name: peak-power
+pipelines:
+  - name: rule
+    source_file: rule.vpl

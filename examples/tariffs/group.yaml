@@ -1,0 +1,4 @@
+name: tariffs
+pipelines:
+  - name: rule
+    source_file: rule.vpl
