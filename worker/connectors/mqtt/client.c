@@ -1028,7 +1028,7 @@ static uint32_t default_inflight(const struct connection_options *options, uint3
 static int client_open(struct connection **out, const struct connection_options *options, struct text_builder *why)
 {
     struct mqtt_client *c = mem_zalloc(sizeof *c);
-    int rc = mqtt_options_read(&c->mqtt, options->params, why);
+    int rc = mqtt_options_read_for(&c->mqtt, options, why);
     if (rc == 0) rc = client_open_tls(c, options->params, why);
     if (rc != 0) {
         free(c);

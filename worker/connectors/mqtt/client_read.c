@@ -56,7 +56,7 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
     c->base.delivery_max = connack->qos_max;
     c->base.announced_traits =
         broker_traits_of_qos(connack->qos_max) |
-        broker_traits_of_expiry(connack->session_expiry_s, c->mqtt.is_clean ? 0 : c->mqtt.session_expiry_s);
+        broker_traits_of_expiry(connack->session_expiry_s, c->mqtt.is_clean ? 0 : c->mqtt.session_expiry_min_s);
     c->inputs.infers_duplicates = connack->has_session && c->base.options.has_feed && c->base.options.progress != NULL;
     c->commits.has_recovered |= !connack->has_session;
     if (!connack->has_session) mqtt_outbox_requeue_released(&c->outbox);

@@ -6,6 +6,7 @@
 #include "worker/connectors/api/credential_files.h"
 
 #define INFLIGHT_DEFAULT 20u /* The native client raises it for some programs. */
+#define SESSION_EXPIRY_MIN_S 3600u /* See mqtt_options.session_expiry_min_s. */
 #define WINDOW_DEFAULT 64u /* Larger windows are slower, because Paho searches its lists for each message. */
 
 /* Parses scheme://[user[:password]@]host[:port][/path], where the scheme is mqtt, mqtts, ws or wss. */
@@ -117,8 +118,18 @@ int mqtt_options_read(struct mqtt_options *out, const struct connector_params *p
     o.address = text_builder_take(&address);
     o.username = connector_param(params, "username", o.url_username);
     o.password = connector_param(params, "password", o.url_password);
+    bool has_expiry = connector_param(params, "session_expiry", NULL) != NULL;
+    o.session_expiry_min_s = has_expiry ? o.session_expiry_s : SESSION_EXPIRY_MIN_S;
     *out = o;
     return 0;
+}
+/* A broker may keep assigning messages to the abandoned session of a shared subscription, so it must expire soon. */
+int mqtt_options_read_for(struct mqtt_options *out, const struct connection_options *connection,
+                          struct text_builder *why)
+{
+    int rc = mqtt_options_read(out, connection->params, why);
+    if (rc == 0 && connection->has_shared_filter) out->session_expiry_s = out->session_expiry_min_s;
+    return rc;
 }
 void mqtt_options_free(struct mqtt_options *options)
 {

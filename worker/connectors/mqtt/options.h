@@ -38,12 +38,16 @@ struct mqtt_options { /* Strings are borrowed from the connector parameters unle
     uint32_t silence_ms; /* Timeout for TCP acknowledgements. 0 uses the kernel default. */
     uint32_t response_timeout_ms; /* Timeout for the broker's response to an MQTT request. */
     uint32_t session_expiry_s; /* How long the broker keeps a disconnected session. MQTT 5 only. */
+    uint32_t session_expiry_min_s; /* The stated session_expiry, or one hour. A broker that grants less is reported. */
     uint32_t window; /* Maximum number of unacknowledged outputs. */
     uint32_t inflight; /* Maximum number of unacknowledged inputs. */
 };
 /* Parses the parameters. Returns ERR_INVALID with a message in *why. On success, free *out with mqtt_options_free. */
 MUST_CHECK int mqtt_options_read(struct mqtt_options *out, const struct connector_params *params,
                                  struct text_builder *why);
+/* Like mqtt_options_read, but with the defaults that depend on the connection's subscriptions. */
+MUST_CHECK int mqtt_options_read_for(struct mqtt_options *out, const struct connection_options *connection,
+                                     struct text_builder *why);
 void mqtt_options_free(struct mqtt_options *options);
 /* Creates the TLS context, or leaves *out unchanged without TLS. Returns ERR_INVALID if a file is unusable. */
 MUST_CHECK int mqtt_tls_open(struct tls_context **out, const struct mqtt_options *options,

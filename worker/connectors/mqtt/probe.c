@@ -184,7 +184,7 @@ static void start_test(struct mqtt_probe *probe)
         (struct capabilities){.topic = probe->scratch_topic,
                               .run = text_hash(BYTES_HASH_SEED, text_of(probe->client_id)),
                               .is_v5 = probe->is_v5,
-                              .session_expiry_s = probe->mqtt.session_expiry_s,
+                              .session_expiry_s = probe->mqtt.session_expiry_min_s,
                               .traits = probe->comparisons == COMPARISONS ? BROKER_IGNORES_MQTT_5 : 0};
     start_other(probe, probe->is_v5, 2 * TEST_TIMEOUT_MS, on_paired); /* Silence must not count as a refusal. */
     (void)uv_timer_start(&probe->timer, on_test_timeout, time_left_ms(probe), 0);
@@ -195,7 +195,7 @@ static void on_open(void *self)
 {
     struct mqtt_probe *probe = self;
     bool is_testing = probe->phase == PROBE_TESTING;
-    uint32_t expiry_s = probe->capabilities.connections == 0 ? probe->mqtt.session_expiry_s : SCRATCH_EXPIRY_S;
+    uint32_t expiry_s = probe->capabilities.connections == 0 ? probe->mqtt.session_expiry_min_s : SCRATCH_EXPIRY_S;
     mqtt_connect_write(net_stream_out(probe->link),
                        &(struct mqtt_connect){.client_id = probe->client_id,
                                               .username = probe->mqtt.username,

@@ -736,7 +736,7 @@ static void paho_resume(struct connection *connection)
 static int paho_open(struct connection **out, const struct connection_options *options, struct text_builder *why)
 {
     struct paho *paho = mem_zalloc(sizeof *paho);
-    int rc = mqtt_options_read(&paho->mqtt, options->params, why);
+    int rc = mqtt_options_read_for(&paho->mqtt, options, why);
     if (rc != 0) {
         free(paho);
         return rc;

@@ -37,7 +37,7 @@
 /* Delay after a broker recovers. If a partition has just healed, the worker reaches a coordinator within this time. */
 #define RECOVERY_DELAY_MS 2000u
 #define SETTLED_MS 10000u /* A connection that lasts this long resets the backoff. */
-#define RETIRED_SESSION_MS 3600000u /* The default of the session_expiry parameter. */
+#define RETIRED_SESSION_MS 259200000u /* The default of the session_expiry parameter. */
 
 /* ---- Reports ---- */
 /* True if the channel should keep retrying on this worker, instead of causing a restart or a migration. */
