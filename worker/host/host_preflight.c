@@ -3,8 +3,8 @@
  * A migration target reports RUN_PREPARED only after it has reached its brokers and servers, if the assignment requests
  * this. An update does not wait for its connections, because the coordinators have stored it.
  *
- * A carrier checks each filter that replaces narrower ones, because a refusal would end their subscriptions. If that
- * check fails, the members with this filter fail and are retried.
+ * A carrier checks each filter that replaces narrower ones, because a refusal would end their subscriptions. If the
+ * broker refuses the subscription, the members with this filter fail. After any other error, the check is repeated.
  *
  * A probe has its own session id (worker/connectors/api/probe.h), because the pipeline's id would disconnect the
  * running runner. */
@@ -53,11 +53,11 @@ static void on_probe_result(void *self, const char *error)
     struct preflight *check = self;
     const struct pipeline_slot *slot = check->slot;
     bool is_filter = check->channel == slot->next->channels_count;
-    const char *refusal = error == NULL ? check->item.refusal : "a second connection to check it failed";
-    mem_replace(&check->why, is_filter ? NULL : error);
+    const char *refusal = is_filter ? check->item.refusal : NULL;
+    mem_replace(&check->why, refusal == NULL ? error : NULL);
     probe_drop(check->probe);
     check->probe = NULL;
-    if (is_filter || check->why == NULL) {
+    if (check->why == NULL) {
         if (!is_filter)
             check->channel++;
         else if (refusal != NULL)
@@ -139,7 +139,9 @@ static void try_next(struct preflight *check)
         return;
     }
     check->is_finished = !try_next_filter(check);
-    if (check->is_finished) finish_preflight(slot);
+    if (!check->is_finished) return;
+    mem_replace(&check->why, NULL);
+    finish_preflight(slot);
 }
 static void begin(struct pipeline_slot *slot, uint32_t first_channel)
 {

@@ -8,7 +8,10 @@
  * MQTT 5 connection unanswered, and then responds to MQTT 3.1.1 again.
  *
  * With a scratch topic, the probe opens a second connection beside the first, continues with the test in
- * capabilities.h, and then deletes its session. */
+ * capabilities.h, and then deletes its session.
+ *
+ * EMQX refuses a client id as busy while it cleans up the previous connection with that id. A probe that needs a login
+ * therefore repeats such a CONNECT. */
 #include <stdlib.h>
 
 #include "common/base/limits.h"
@@ -30,6 +33,8 @@
 #define CLEANUP_TIMEOUT_MS 1000u
 #define SCRATCH_EXPIRY_S 60u /* Removes the scratch session if the cleanup fails. */
 #define SCRATCH_RECEIVE_MAX 100u
+#define BUSY_RETRY_MS 100u /* Doubles with each consecutive refusal. */
+#define BUSY_RETRIES_MAX 4u
 
 struct mqtt_probe {
     struct probe base;
@@ -50,6 +55,8 @@ struct mqtt_probe {
     bool is_subscribing;
     bool was_dropped; /* The broker has closed a connection while the probe was subscribing. */
     uv_timer_t timer;
+    uv_timer_t retry_timer; /* Active between a busy broker's refusal and the next connection. */
+    uint32_t busy_retries; /* Since the broker last accepted a connection. */
     int ticks, ticks_max; /* `ticks` is negative before the first attempt. */
     uint64_t started_ms;
     struct probe *other; /* A running probe under another client id, or NULL. */
@@ -213,7 +220,7 @@ static void on_open(void *self)
 static void on_end(void *self, const char *reason)
 {
     struct mqtt_probe *probe = self;
-    if (probe->on_result == NULL) return;
+    if (probe->on_result == NULL || uv_is_active((uv_handle_t *)&probe->retry_timer)) return;
     if (probe->phase == PROBE_TESTING) {
         capabilities_on_close(&probe->capabilities, reason);
         end_test(probe, probe->capabilities.problem);
@@ -227,7 +234,9 @@ static void on_end(void *self, const char *reason)
         probe->was_dropped = true;
         probe_connect(probe);
     } else if (probe->is_subscribing) {
-        probe_reject(probe, "the broker closes the connection when a new filter is subscribed");
+        const char *refusal = "the broker closes the connection when a new filter is subscribed";
+        if (probe->items_count == 1) probe->items[0].refusal = refusal;
+        probe_reject(probe, refusal);
     } else if (probe->phase == PROBE_REACHING && net_stream_error(probe->link) == ERR_AUTH) {
         probe_reject(probe, reason);
     } else {
@@ -286,8 +295,26 @@ static void probe_on_connack(struct mqtt_probe *probe, struct bytes body)
     else
         probe_finish(probe, is_ok ? NULL : mqtt_reason_text(connack.code));
 }
+static void on_retry(uv_timer_t *timer)
+{
+    probe_connect(container_of(timer, struct mqtt_probe, retry_timer));
+}
+/* Returns true if the CONNACK is a temporary refusal, and another connection will follow. */
+static bool retry_if_busy(struct mqtt_probe *probe, struct bytes body)
+{
+    struct mqtt_connack connack;
+    bool needs_login = probe->must_authenticate || probe->items_count > 0 || probe->scratch_topic != NULL;
+    if (!needs_login || mqtt_connack_read(body, probe->is_v5, &connack) != 0) return false;
+    if (connack.code == 0) probe->busy_retries = 0;
+    if (mqtt_connack_end(connack.code) != CONNECTION_BUSY || probe->busy_retries == BUSY_RETRIES_MAX) return false;
+    probe->awaits_connack = false;
+    (void)uv_timer_start(&probe->retry_timer, on_retry, BUSY_RETRY_MS << probe->busy_retries++, 0);
+    return true;
+}
 static void probe_on_packet(struct mqtt_probe *probe, const struct mqtt_frame *frame, struct bytes body)
 {
+    if (uv_is_active((uv_handle_t *)&probe->retry_timer)) return;
+    if (mqtt_frame_type(frame) == MQTT_CONNACK && retry_if_busy(probe, body)) return;
     if (probe->phase == PROBE_TESTING) {
         uint32_t progress = probe->capabilities.progress;
         enum capabilities_action action =
@@ -335,6 +362,7 @@ static void on_bytes(void *self, struct bytes bytes)
 static void probe_connect(struct mqtt_probe *probe)
 {
     static const struct net_stream_events events = {.on_open = on_open, .on_bytes = on_bytes, .on_end = on_end};
+    (void)uv_timer_stop(&probe->retry_timer);
     net_stream_drop(probe->link);
     probe->awaits_connack = probe->is_subscribing = false;
     memset(probe->has_suback, false, probe->items_count);
@@ -390,6 +418,12 @@ static void on_timer_closed(uv_handle_t *handle)
     free(probe);
 }
 
+static void on_retry_timer_closed(uv_handle_t *handle)
+{
+    struct mqtt_probe *probe = container_of((uv_timer_t *)(void *)handle, struct mqtt_probe, retry_timer);
+    uv_close((uv_handle_t *)&probe->timer, on_timer_closed);
+}
+
 static void drop(struct probe *base)
 {
     struct mqtt_probe *probe = container_of(base, struct mqtt_probe, base);
@@ -398,7 +432,8 @@ static void drop(struct probe *base)
     drop_other(probe);
     net_stream_drop(probe->link);
     probe->link = NULL;
-    uv_close((uv_handle_t *)&probe->timer, on_timer_closed);
+    (void)uv_timer_stop(&probe->timer);
+    uv_close((uv_handle_t *)&probe->retry_timer, on_retry_timer_closed);
 }
 
 static struct mqtt_probe *probe_create(const struct probe_request *request)
@@ -425,6 +460,7 @@ static struct mqtt_probe *probe_create(const struct probe_request *request)
     text_append_format(&id, "%s-probe", request->session_id);
     probe->client_id = text_builder_take(&id);
     (void)uv_timer_init(request->loop, &probe->timer);
+    (void)uv_timer_init(request->loop, &probe->retry_timer);
     return probe;
 }
 
