@@ -703,6 +703,24 @@ static bool has_loaded_version(const struct sweep *sweep, const struct store *st
     return false;
 }
 
+static bool has_loaded_row(const struct sweep *sweep, const struct store *store)
+{
+    for (uint32_t i = 0; i < store->cells_used; i++)
+        if (store->cells[i] != NULL && has_loaded_version(sweep, store, store->cells[i])) return true;
+    return false;
+}
+
+bool pipeline_table_has_load(struct pipeline *p, uint32_t table, uint32_t route, uint64_t load_ms)
+{
+    const struct table *loaded = &p->tables.items[table];
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        if (!loaded->has_source[i] || p->routes.sources[i].route != route) continue;
+        struct sweep sweep = {{source_id_of(p, &p->routes.sources[i]), (int64_t)load_ms}, .keeps_newer = true};
+        if (has_loaded_row(&sweep, &loaded->stage->store)) return true;
+    }
+    return false;
+}
+
 /* A topic stores only its last message, so the earlier versions stay. A query also lists all future versions. Returns
  * true if the row was deleted. */
 static bool sweep_row(struct pipeline *p, struct table *table, const struct sweep *sweep, struct cell *row,
@@ -726,11 +744,9 @@ static uint64_t sweep_source(struct pipeline *p, struct table *table, struct row
     struct store *store = &table->stage->store;
     struct sweep sweep = {loaded, is_partial(table)};
     uint64_t deleted = 0;
-    bool has_rows = is_query;
+    bool has_rows = is_query || has_loaded_row(&sweep, store);
     if (table->duplicates_source_id == loaded.source_id && table->duplicates_load_ms != loaded.load_ms)
         table->duplicates = 0;
-    for (uint32_t i = 0; !has_rows && i < store->cells_used; i++)
-        has_rows = store->cells[i] != NULL && has_loaded_version(&sweep, store, store->cells[i]);
     for (uint32_t i = 0; has_rows && i < store->cells_used; i++)
         if (store->cells[i] != NULL) deleted += sweep_row(p, table, &sweep, store->cells[i], is_query);
     return deleted;

@@ -33,6 +33,8 @@ const char *pipeline_load_rows(struct pipeline *pipeline, enum table_scope scope
  * whose stored message no longer exists, and returns their number. A topic that supplied no rows keeps all of its
  * rows, because its broker has probably restarted without persistence. */
 uint64_t pipeline_sweep_rows(struct pipeline *pipeline, enum table_scope scope, uint32_t route, uint64_t load_ms);
+/* Returns true if the load with this `load_ms` has supplied a row for the table from a source on `route`. */
+bool pipeline_table_has_load(struct pipeline *pipeline, uint32_t table, uint32_t route, uint64_t load_ms);
 /* Records in the state that the tables of `route` must be loaded again. Returns false if this changes nothing. */
 bool pipeline_mark_stale(struct pipeline *pipeline, uint32_t route);
 /* Records in the state that the table is complete. Returns false if it is not a loadable table. */

@@ -132,3 +132,18 @@ def test_a_refresh_keeps_the_rows_that_have_not_arrived_yet(tmp_path):
         interrupt(site, proxy, "disconnect", "table")
         wait_until(lambda: len(loads(site.cluster)) == 2, what="the first batch of the refresh")
         assert look_up(site) == [1] * ROWS
+
+
+def test_a_load_without_rows_is_repeated_and_keeps_newer_values(tmp_path):
+    """Takes 22 s, because the first load waits 16 s for a message."""
+    with paced_site(tmp_path) as (site, proxy):
+        proxy.rules = Rules(retained_for_wildcards=False)
+        site.deploy(table=TABLE)
+        wait_until(lambda: loads(site.cluster), what="the first load")
+        send(site, "limit/0", {"tank": 0, "high": 2})
+        send(site, "limit/1", None)
+        proxy.rules = Rules()
+        assert look_up(site) == [2] + [None] * (ROWS - 1)
+        wait_until(lambda: sum(name.endswith("-load") for name, _ in proxy.connects) == 2, 60, "the repetition")
+        wait_until(lambda: look_up(site) == [2, None] + [1] * (ROWS - 2), what="the rows")
+        assert site.placement("table")["health"] == "healthy"

@@ -8,6 +8,10 @@
  * later rows are applied between inputs unless an input has written their key or deleted their topic. Missing rows are
  * deleted when the fetch has ended. A runner that takes over a partial table fetches again without pausing.
  *
+ * A busy broker can be silent for longer than a fetch waits. A table that received no rows therefore stays partial, and
+ * its fetch is repeated with a growing delay. A repetition deletes no rows, because a broker that has lost its retained
+ * messages regains them one by one.
+ *
  * Failed and frequent loads are postponed with exponential backoff, so that they cannot starve the inputs.
  *
  * A database query is also refreshed on an interval. Inputs continue while it runs. They pause only to apply a complete
@@ -41,6 +45,10 @@
 #define FREQUENT_MS 60000u /* The backoff grows if the next load ends within this time after it. */
 #define BACKOFF_MS_MIN 5000u
 #define BACKOFF_MS_MAX 640000u
+/* For a table that has rows from elsewhere. An alarm with `expect` cannot drop keys while its table is partial. */
+#define REPETITIONS_MAX 5u
+/* Added to SEEN_DELETIONS, so that a successor recognizes a repetition. No message has this topic. */
+#define REPETITION_MARK TEXT("#")
 #define SLICE_BYTES (128u << 10)
 #define REJECTIONS_LOGGED_MAX 5u
 #define SCOPE_BITS 8u /* See INPUT_ROWS. */
@@ -214,9 +222,20 @@ static bool apply_rows(const struct channel *channel)
     return true;
 }
 
+static bool is_repetition(const struct channel *channel)
+{
+    return topic_set_has(&channel->data->seen[SEEN_DELETIONS].topics, REPETITION_MARK);
+}
+
+static void mark_repetition(const struct channel *channel)
+{
+    if (topic_set_add(&channel->data->seen[SEEN_DELETIONS].topics, REPETITION_MARK)) seen_log(channel, SEEN_DELETIONS);
+}
+
 static void sweep_rows(const struct channel *channel)
 {
     const struct table_load *load = &channel->data->load;
+    if (is_repetition(channel)) return;
     append_record(channel, INPUT_ROWS_END, load->rows_ms);
     channel->runner->data->loads.deleted +=
         pipeline_sweep_rows(channel->runner->pipeline, load->scope, channel->index, load->load_ms);
@@ -292,8 +311,43 @@ static void start_attempt(struct channel *channel, bool is_refresh)
     load->applied_bytes = 0;
     load->phase = is_refresh ? LOAD_REFRESHING : LOAD_READING;
     load->must_repeat = false;
+    load->repetitions = 0;
     load->attempts++;
+    if (is_repetition(channel)) { /* Its deletions can be days old, and would hide rows from another table. */
+        seen_open(channel, SEEN_DELETIONS, NULL);
+        mark_repetition(channel);
+    }
     open_fetch(channel, is_refresh ? TABLES_LOADABLE : load->scope);
+}
+
+/* ---- Repeating a load without rows ---- */
+
+/* True if the channel's fetch, which has ended, must be repeated for this table. */
+static bool lacks_rows(const struct channel *channel, uint32_t table)
+{
+    struct pipeline *pipeline = channel->runner->pipeline;
+    const struct table_load *load = &channel->data->load;
+    if (!channel_may_pause(channel) || !pipeline_table_reads(pipeline, table, load->scope, channel->index))
+        return false;
+    if (load->repetitions >= REPETITIONS_MAX && pipeline_table(pipeline, table).rows > 0) return false;
+    return !pipeline_table_has_load(pipeline, table, channel->index, load->load_ms);
+}
+
+/* Ends a load whose fetch is complete, or schedules its repetition. Call after finish_tables. */
+static void end_or_repeat(const struct channel *channel)
+{
+    struct table_load *load = &channel->data->load;
+    bool is_repeated = false;
+    for (uint32_t i = 0; i < pipeline_tables_count(channel->runner->pipeline); i++)
+        is_repeated |= lacks_rows(channel, i);
+    load->phase = is_repeated ? LOAD_TRAILING : LOAD_IDLE;
+    load->scope = is_repeated ? TABLES_UNLOADED : TABLES_NONE;
+    if (!is_repeated) return;
+    uint64_t delay_ms = BACKOFF_MS_MIN;
+    for (uint32_t i = 0; i < load->repetitions && delay_ms < BACKOFF_MS_MAX; i++) delay_ms *= 2;
+    load->repeat_at_ms = uv_now(&channel->runner->thread->loop) + delay_ms;
+    load->repetitions++;
+    mark_repetition(channel);
 }
 
 /* ---- Coordinating the channels ---- */
@@ -326,7 +380,7 @@ static void finish_table(struct runner *runner, uint32_t index, bool should_log)
         if (load->phase > LOAD_TRAILING) return;
         was_loading |= load->phase == LOAD_IDLE;
         if (load->error != NULL) error = load->error;
-        if (load->fetch == NULL && load->phase == LOAD_IDLE) {
+        if (load->fetch == NULL && load->phase == LOAD_IDLE && !lacks_rows(runner->channels[i], index)) {
             has_failed |= load->error != NULL;
         } else {
             mark.channel = (uint16_t)i;
@@ -358,8 +412,14 @@ static void finish_load(const struct channel *channel, uint64_t now_ms)
     else if (load->backoff_ms < BACKOFF_MS_MAX)
         load->backoff_ms = load->backoff_ms == 0 ? BACKOFF_MS_MIN : 2 * load->backoff_ms;
     load->ended_ms = now_ms;
-    load->phase = is_pending ? LOAD_POSTPONED : load->fetch != NULL ? LOAD_TRAILING : LOAD_IDLE;
-    if (!is_pending) load->scope = load->fetch != NULL ? TABLES_UNLOADED : TABLES_NONE;
+    if (is_pending) {
+        load->phase = LOAD_POSTPONED;
+    } else if (load->fetch != NULL) {
+        load->phase = LOAD_TRAILING;
+        load->scope = TABLES_UNLOADED;
+    } else {
+        end_or_repeat(channel);
+    }
 }
 
 static uint64_t count_rows(const struct runner *runner)
@@ -395,6 +455,7 @@ static bool continue_trailing(const struct channel *channel)
     struct table_load *load = &channel->data->load;
     struct table_loads *loads = &runner->data->loads;
     if (load->fetch == NULL) {
+        if (uv_now(&runner->thread->loop) < load->repeat_at_ms) return false;
         open_fetch(channel, load->scope);
         load->load_ms = timekeeping_peek(runner);
     }
@@ -414,7 +475,7 @@ static bool continue_trailing(const struct channel *channel)
     sweep_rows(channel);
     load->phase = LOAD_IDLE;
     finish_tables(runner, loads->added + loads->deleted > 0);
-    load->scope = TABLES_NONE;
+    end_or_repeat(channel);
     return true;
 }
 

@@ -14,7 +14,7 @@ struct table_load { /* The loading of table rows from one channel. */
     /* Inputs are paused in all phases after LOAD_POSTPONED. */
     enum {
         LOAD_IDLE,
-        LOAD_TRAILING, /* The first batch is applied, and the broker may send more. */
+        LOAD_TRAILING, /* The first batch is applied, and the broker may send more, or the load is repeated. */
         LOAD_REFRESHING,
         LOAD_REFRESHED,
         LOAD_POSTPONED,
@@ -30,6 +30,8 @@ struct table_load { /* The loading of table rows from one channel. */
     uint64_t rows_hash; /* Identifies the result of a query that the tables contain, or is 0. */
     uint32_t attempts;
     uint64_t retry_at_ms; /* Loop time. */
+    uint32_t repetitions; /* How often this load was repeated because it had no rows for a table. */
+    uint64_t repeat_at_ms; /* Loop time of the next repetition. */
     uint64_t backoff_ms; /* The minimum time between the end of this load and the next load. */
     uint64_t ended_ms; /* Loop time at which the last load ended, or 0. */
     uint64_t rows_ms; /* The time of all rows of this attempt. During an input queue, it is the cursor's time. */
