@@ -108,7 +108,8 @@ static bool mark_tests(struct reader reader, struct expr *expr, bool is_negated)
     uint32_t *count = &reader.search->alarm->alarm.settings.window_tests_count;
     expr_visit(expr, visit_aggregates, &reader);
     if (reader.is_found && expr->window_test == 0 && *count < TESTS_MAX) {
-        expr->window_test = (uint8_t)++ * count;
+        *count += 1;
+        expr->window_test = (uint8_t)*count;
         expr->is_negated_test = is_negated;
     }
     return reader.is_found;

@@ -107,10 +107,10 @@ static bool visit_increase(void *self, struct expr *expr)
     struct checker *c = search->c;
     if (expr->kind != EXPR_CALL || !expr->is_given || expr->index != AGGREGATE_INCREASE)
         return expr->resolved != RESOLVED_EARLIER_ITEM;
-    const char *what = "its key";
-    const struct expr *call = find_in_key(c, search->at);
-    if (call == NULL) what = "a filter", call = find_in_filters(c, search->at);
-    if (call == NULL) what = "its argument", call = find_in_expr(c, search->at, expr->operands.items[0]);
+    const struct expr *in_key = find_in_key(c, search->at), *in_filter = find_in_filters(c, search->at);
+    const struct expr *call = in_key != NULL ? in_key : in_filter;
+    if (call == NULL) call = find_in_expr(c, search->at, expr->operands.items[0]);
+    const char *what = in_key != NULL ? "its key" : in_filter != NULL ? "a filter" : "its argument";
     if (call != NULL)
         report(
             c->front, W035, expr->at,
