@@ -268,6 +268,12 @@ void client_on_done(struct mqtt_client *c, uint64_t position)
     outbox_done(&c->outbox, position);
     c->batch.settled++;
 }
+uint64_t client_next_number(const struct mqtt_client *c)
+{
+    uint64_t first = outbox_first_number(&c->outbox);
+    if (first != 0) return first;
+    return (c->outbox.settled_number > c->commits.released ? c->outbox.settled_number : c->commits.released) + 1;
+}
 /* Releases the QoS 2 outputs that a previous connection left at the broker, as soon as they can be identified. */
 static void client_recover(struct mqtt_client *c)
 {
@@ -275,14 +281,11 @@ static void client_recover(struct mqtt_client *c)
     uint64_t position = 0;
     uint16_t id;
     while (mqtt_outbox_next_id(&c->outbox, &position, &id)) qos2_reserve(&c->qos2, id);
-    uint64_t next_number = outbox_first_number(&c->outbox),
-             settled = c->outbox.settled_number > c->commits.released ? c->outbox.settled_number : c->commits.released;
-    if (next_number == 0) next_number = settled + 1;
     /* Without QoS 2 there is nothing to release, and RabbitMQ never responds to PUBREL. */
     if (c->publish_limits.broker.qos_max < 2)
         (void)qos2_on_up(&c->qos2, false, c->qos2.quota);
     else
-        qos2_recover(&c->qos2, next_number, c->base.recovery_hint, client_release, c);
+        qos2_recover(&c->qos2, client_next_number(c), c->base.recovery_hint, client_release, c);
     if (c->base.is_state_reset && !c->commits.has_recovered && c->publish_limits.broker.qos_max == 2)
         qos2_clear_ids(&c->qos2, client_release, c);
     c->commits.has_recovered = true;

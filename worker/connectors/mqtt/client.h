@@ -175,6 +175,9 @@ struct client_outputs { /* The send window. */
 struct client_commits { /* Links the owner's commits to the QoS 2 exchange. See qos2.h. */
     uint64_t released; /* Outputs up to this number may be released with PUBREL. */
     uint64_t widening_number; /* If nonzero, the wide QoS 2 window is not replicated until this output is released. */
+    /* If nonzero, the window before this number is released on the first PUBREC. See client_resume_qos2. */
+    uint64_t doubtful_before;
+    bool has_pubrec; /* The broker has accepted a QoS 2 publication. */
     bool has_recovered; /* The session contains no QoS 2 outputs of a previous owner. */
     bool has_unnumbered; /* A QoS 2 publication without an output number has been queued. */
 };
@@ -271,6 +274,7 @@ bool client_evict(struct mqtt_client *c);
 void client_finish(struct mqtt_client *c);
 void client_send_requests(struct mqtt_client *c); /* Buffers the subscription requests that need not wait. */
 void client_ping(struct mqtt_client *c); /* Buffers a PINGREQ without flushing. */
+uint64_t client_next_number(const struct mqtt_client *c); /* Of the first queued or future output. */
 void client_release(void *self, uint16_t id); /* Buffers the PUBREL of an output. */
 void client_on_done(struct mqtt_client *c, uint64_t position);
 void client_arm_timer(

@@ -24,6 +24,33 @@ static void client_reset_subscriptions(struct mqtt_client *c, const struct mqtt_
     s->has_requested = false;
     s->stale_id = 0;
 }
+/* True if the broker may still hold the ids of delivered QoS 2 outputs, and can be asked to release them. */
+static bool client_may_have_left_ids(const struct mqtt_client *c)
+{
+    if (c->qos2.outputs == NULL || c->mqtt.is_clean || c->publish_limits.broker.qos_max < 2) return false;
+    return client_next_number(c) > 1 && !(c->base.probed_traits & (BROKER_STALLS_QOS_2 | BROKER_NO_QOS_2));
+}
+/* Starts the recovery of QoS 2 outputs, and returns false if there is none to wait for. RabbitMQ before 3.13 also
+ * reports a session without subscriptions as absent, and hangs on a PUBREL. Unless the broker is known to support
+ * QoS 2, the ids of an absent session are therefore released only after a PUBREC. The next outputs use other ids. */
+static bool client_resume_qos2(struct mqtt_client *c, bool has_session, uint32_t quota)
+{
+    bool is_in_doubt = !has_session && client_may_have_left_ids(c);
+    bool has_qos_2 = c->is_v5 || (c->base.probed_traits & BROKER_VERIFIED) || c->commits.has_pubrec;
+    c->commits.doubtful_before = is_in_doubt && !has_qos_2 ? client_next_number(c) : 0;
+    if (is_in_doubt && has_qos_2) {
+        c->base.recovery_hint = 0; /* The previous owner may have released nothing. */
+        qos2_on_up_in_doubt(&c->qos2, quota);
+        return true;
+    }
+    c->commits.has_recovered |= !has_session;
+    return qos2_on_up(&c->qos2, has_session, quota);
+}
+/* MQTT 3.1.1 does not announce the highest QoS. A connection without subscriptions cannot learn it from a SUBACK. */
+static uint8_t client_qos_max(const struct mqtt_client *c, const struct mqtt_connack *connack)
+{
+    return !c->is_v5 && (c->base.probed_traits & BROKER_NO_QOS_2) ? 1 : connack->qos_max;
+}
 static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *connack)
 {
     c->has_connack = true;
@@ -48,17 +75,15 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
     }
     if (connack->has_session && client_evict(c)) return;
     if (connack->keepalive_s > 0) c->mqtt.keepalive_s = connack->keepalive_s;
-    publish_limits_on_up(
-        &c->publish_limits,
-        &(struct broker_limits){connack->packet_bytes_max, connack->qos_max, connack->has_retain, c->is_v5},
-        client_now_ms(c));
+    struct broker_limits limits = {connack->packet_bytes_max, client_qos_max(c, connack), connack->has_retain,
+                                   c->is_v5};
+    publish_limits_on_up(&c->publish_limits, &limits, client_now_ms(c));
     client_reset_subscriptions(c, connack);
     c->base.delivery_max = connack->qos_max;
     c->base.announced_traits =
         broker_traits_of_qos(connack->qos_max) |
         broker_traits_of_expiry(connack->session_expiry_s, c->mqtt.is_clean ? 0 : c->mqtt.session_expiry_min_s);
     c->inputs.infers_duplicates = connack->has_session && c->base.options.has_feed && c->base.options.progress != NULL;
-    c->commits.has_recovered |= !connack->has_session;
     if (!connack->has_session) mqtt_outbox_requeue_released(&c->outbox);
     if (connack->has_session && !c->base.options.has_feed)
         mqtt_outbox_withhold(&c->outbox);
@@ -68,7 +93,7 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
     c->phase = CLIENT_UP;
     uint32_t quota = c->is_v5 || c->qos2.outputs == NULL ? connack->receive_max : QOS2_QUOTA_V3;
     send_share_on_up(&c->share, &c->base, c->outputs.window, c->is_v5 ? connack->receive_max : QOS2_QUOTA_V3);
-    if (qos2_on_up(&c->qos2, connack->has_session, quota)) client_ping(c);
+    if (client_resume_qos2(c, connack->has_session, quota)) client_ping(c);
     client_arm_timer(c);
     c->base.options.events->on_connected(c->base.options.self, connack->has_session);
 }
@@ -242,12 +267,20 @@ static void client_settle_deferred(struct mqtt_client *c)
     publish_limits_on_survived(&c->publish_limits);
     if (response.id != 0) client_settle(c, response);
 }
+/* Call when a PUBREC has shown that the broker supports QoS 2. */
+static void client_release_doubtful_ids(struct mqtt_client *c)
+{
+    if (c->commits.doubtful_before != 0) qos2_recover(&c->qos2, c->commits.doubtful_before, 0, client_release, c);
+    c->commits.doubtful_before = 0;
+    c->commits.has_pubrec = true;
+}
 /* Handles PUBACK and PUBREC, and ignores those that no publication awaits. Mochi repeats its open PUBRECs after
  * CONNACK. Such a PUBREC must not be answered, because only qos2_recover knows which ids may be released. */
 static int client_on_response(struct mqtt_client *c, struct publish_response response)
 {
     if (client_position(c, response.id) == UINT64_MAX || response.id == c->outputs.deferred_response.id) return 0;
     if (!response.is_puback && !qos2_is_id(response.id)) return 0;
+    if (!response.is_puback) client_release_doubtful_ids(c);
     if (response.code == REASON_ID_IN_USE)
         response.code = 0; /* The broker already has this retransmitted publication. */
     client_settle_deferred(c);

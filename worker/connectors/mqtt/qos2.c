@@ -49,6 +49,18 @@ bool qos2_on_up(struct qos2 *qos2, bool has_session, uint32_t quota)
     if (!has_session) qos2->in_flight = 0;
     return qos2->is_recovering;
 }
+/* Received outputs keep their ids, because they must not be released before their commit. */
+void qos2_on_up_in_doubt(struct qos2 *qos2, uint32_t quota)
+{
+    qos2->quota = quota;
+    qos2->is_recovering = true;
+    qos2->in_flight = 0;
+    for (uint32_t i = 0; i < qos2->ids; i++)
+        if (qos2->outputs[i].phase == QOS2_RECEIVED)
+            qos2->in_flight++;
+        else
+            qos2->outputs[i] = (struct qos2_output){0};
+}
 void qos2_on_down(struct qos2 *qos2)
 {
     qos2->in_flight = qos2->leftovers = 0;
@@ -70,7 +82,7 @@ static void recover_id(const struct qos2 *qos2, uint16_t id, void (*release)(voi
     struct qos2_output *output = qos2_output(qos2, id);
     if (output->phase == QOS2_RESERVED)
         output->phase = QOS2_FREE;
-    else if (output->phase != QOS2_RECEIVED)
+    else if (output->phase != QOS2_RECEIVED && output->phase != QOS2_PUBLISHED)
         release(self, id);
 }
 /* Recovers the ids of one window before the number `end`. The other half of the ids belongs to the next outputs, which

@@ -8,6 +8,9 @@
  * consecutive outputs are in flight and there are twice as many ids, so unreleased outputs never share an id with new
  * ones. After a takeover, the new owner releases all old ids, unless connection.recovery_hint narrows the range.
  *
+ * Aedes reports a session without subscriptions as absent, but keeps its ids. The old ids are therefore released even
+ * if the broker reports no session.
+ *
  * If that window stalls a connection whose broker allows more, outputs from the number `wide_from` on use a separate
  * range of ids with a window of QOS2_WIDE_SLOTS. That number is part of the pipeline's state (connection.sink_state),
  * and is replicated before it takes effect. Other pipelines keep the narrow window, which is much cheaper to recover.
@@ -63,6 +66,8 @@ static inline bool qos2_is_id(uint16_t id)
 /* Call after connecting. Returns true if recovery is needed. In that case, nothing may be published before
  * qos2_recover. */
 bool qos2_on_up(struct qos2 *qos2, bool has_session, uint32_t quota);
+/* Replaces qos2_on_up if the broker reports no session, but may have kept its ids. Recovery is then needed. */
+void qos2_on_up_in_doubt(struct qos2 *qos2, uint32_t quota);
 void qos2_on_down(struct qos2 *qos2);
 /* To recover, call qos2_reserve for the id of each unnumbered output that will be resent. qos2_recover then calls
  * `release` for the other ids. next_number is the number of the first queued or future output. For unreleased_from, see

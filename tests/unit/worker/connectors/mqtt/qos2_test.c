@@ -67,6 +67,24 @@ static uint16_t send_number(struct qos2 *qos2, uint64_t number)
     if (id != 0) qos2_on_sent(qos2, id, number);
     return id;
 }
+TEST(absent_session_releases_the_previous_window_but_no_uncommitted_output)
+{
+    struct qos2 qos2 = open_connected(false, 20);
+    struct released released = {.qos2 = &qos2};
+    uint16_t uncommitted = send_number(&qos2, 100), unanswered = send_number(&qos2, 101);
+    qos2_on_received_number(&qos2, uncommitted, 100);
+    qos2_on_down(&qos2);
+    qos2_on_up_in_doubt(&qos2, 20);
+    CHECK(qos2.in_flight == 1 && qos2_sendable(&qos2, unanswered) == 0);
+    qos2_recover(&qos2, 101, 0, on_release, &released);
+    CHECK_INT(released.count, 2 * QOS2_SLOTS - 1);
+    for (uint32_t i = 0; i < released.count; i++)
+        CHECK(released.ids[i] != uncommitted && released.ids[i] != unanswered);
+    CHECK_INT(released.ids[released.count - 1], qos2_id_of_number(&qos2, 99));
+    qos2_release(&qos2, 100, on_release, &released);
+    CHECK_INT(released.ids[released.count - 1], uncommitted);
+    qos2_free(&qos2);
+}
 TEST(numbered_outputs_are_released_in_order_after_replication)
 {
     struct qos2 qos2 = open_connected(false, 1000);
