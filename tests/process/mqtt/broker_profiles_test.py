@@ -2,6 +2,7 @@
 
 With PERUN_BROKER, only the test of that broker itself runs. See tests/brokers."""
 import collections
+import dataclasses
 import itertools
 import json
 import re
@@ -10,7 +11,7 @@ import ssl
 import pytest
 
 from tests.harness.broker import Broker, kind
-from tests.harness.broker_emulator import PROFILES, PUBLISH, PUBREL, Emulator, Rules
+from tests.harness.broker_emulator import DISCONNECT, PROFILES, PUBLISH, PUBREL, Emulator, Rules
 from tests.harness.certificates import ADDRESS, create_ca, sign
 from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
@@ -62,6 +63,11 @@ class EmulatedSite(Site):
         response.require_success()
         self.wait_group()
         return [diagnostic["message"] for diagnostic in response.json["diagnostics"]]
+
+    def run_shared(self):
+        """Deploys g/p on a shared feed, so that its outputs use a connection without subscriptions."""
+        self.put_group({"p": {"source": self.program, "feed": "shared"}}).require_success()
+        self.wait_group()
 
     def send_numbers(self, numbers, topic="in"):
         for seq in numbers:
@@ -165,6 +171,109 @@ def test_results_continue_once_each_although_open_pubrecs_are_repeated(cluster):
         site.send_numbers([2, 3])
         site.wait_for(range(4))
         assert [result["n"] for result in site.outputs] == [1, 2, 3, 4] and site.emulator.counts["repeated PUBREC"]
+
+
+@emulated
+@pytest.mark.parametrize("version, is_probed", [("5", False), ("3.1.1", True), ("3.1.1", False)])
+def test_outputs_of_a_session_that_is_reported_as_absent_are_released(cluster, version, is_probed):
+    with EmulatedSite(cluster, Rules(hides_sessions=True), version=version) as site:
+        assert not is_probed or site.probe()["verified"]
+        site.run_shared()
+        numbers = iter(range(100))
+        for kills in (False, True):
+            lost = next(numbers)
+            primary, _ = pair(cluster)
+            site.emulator.mute(at=PUBREL)
+            site.send_numbers([lost])
+            wait_until(lambda: any(link.is_mute for link in list(site.emulator.links)), 30, "a lost PUBREL")
+            if kills:
+                primary.kill()
+            site.emulator.cut()
+            if kills:
+                wait_moved(cluster, primary.id)
+                primary.start()
+            site.emulator.mute(at=DISCONNECT)
+            site.send_numbers([next(numbers)])
+            site.wait_for([lost, lost + 1])
+        site.send_numbers(numbers)
+        site.wait_for(range(100))
+        assert sorted((result["seq"], result["n"]) for result in site.outputs) == [(seq, seq + 1) for seq in range(100)]
+
+
+@emulated
+@pytest.mark.parametrize(
+    "rules, is_probed",
+    [(Rules(releases_unknown_ids=False), True), (Rules(releases_unknown_ids=False, downgrades_qos_2=True), False)],
+    ids=["stalls_qos_2", "old RabbitMQ"],
+)
+def test_absent_session_gets_no_release_that_the_broker_cannot_handle(cluster, rules, is_probed):
+    with EmulatedSite(cluster, dataclasses.replace(rules, hides_sessions=True), version="3.1.1") as site:
+        assert not is_probed or "stalls_qos_2" in site.probe()["traits"]
+        site.emulator.counts.clear()
+        site.run_shared()
+        for seq in range(2):
+            site.send_numbers([seq])
+            site.wait_for([seq])
+            site.emulator.mute()
+            site.emulator.cut()
+        assert site.emulator.counts["unknown release"] == 0
+
+
+@emulated
+def test_shared_feed_publishes_with_qos_1_if_the_probe_found_no_qos_2(cluster):
+    with EmulatedSite(cluster, Rules(max_qos=1), version="3.1.1") as site:
+        assert "no_qos_2" in site.probe()["traits"]
+        site.run_shared()
+        site.send_numbers(range(3))
+        wait_until(lambda: len(site.outputs) == 3 or site.emulator.counts["QoS too high"], 30, "the results")
+        assert site.emulator.counts["QoS too high"] == 0
+        assert "QoS 2" in site.cause_of("guarantee_weakened")
+
+
+@emulated
+def test_probe_repeats_a_connect_that_a_busy_broker_refuses(cluster):
+    with EmulatedSite(cluster, Rules()) as site:
+        refuses = itertools.cycle([True, False])
+        site.emulator.is_busy = lambda link: next(refuses)
+        result = site.probe()
+        assert result["verified"] and result["traits"] == {} and site.emulator.counts["busy"] >= 5
+
+
+@emulated
+def test_widened_filter_takes_effect_once_the_broker_is_no_longer_busy(cluster):
+    with EmulatedSite(cluster, Rules()) as site:
+        site.program = site.program.replace("/in", "/in/a")
+        site.run_shared()
+        site.emulator.is_busy = lambda link: link.client_id.endswith("-probe")
+        wider = {"source": site.program.replace("/in/a", "/in/+"), "feed": "shared"}
+        site.put_group({"p": wider}, "wait=0").require_success()
+        wait_until(lambda: site.emulator.counts["busy"] > 10 or "refused" in str(site.placement("p")["error"]), 30)
+        site.emulator.is_busy = lambda link: False
+        site.wait_group()
+        site.send_numbers([1], "in/b")
+        site.wait_for([1])
+
+
+@emulated
+@pytest.mark.parametrize("client", ["native", "paho"])
+@pytest.mark.parametrize(
+    "share, params, expected",
+    [("", {}, 259200), (', share: "s"', {}, 3600), (', share: "s"', {"session_expiry": 9000}, 9000)],
+)
+def test_default_session_expiry_depends_on_the_subscription(cluster, client, share, params, expected):
+    with EmulatedSite(cluster, Rules(), client=client, **params) as site:
+        site.run(f'stream S = E.from(mq, topic: "{site.root}/in"{share}).to(mq, topic: "{site.root}/out")')
+        assert [expiry for name, expiry in site.emulator.expiries.items() if "probe" not in name] == [expected]
+        assert ("session_expiry" in site.api.get("connectors/mq").json["params"]) == bool(params)
+
+
+@emulated
+@pytest.mark.parametrize("params, is_reported", [({}, False), ({"session_expiry": 9000}, True)])
+def test_cap_of_two_hours_is_reported_only_below_a_stated_session_expiry(cluster, params, is_reported):
+    with EmulatedSite(cluster, Rules(session_expiry=7200), **params) as site:
+        site.run()
+        broker = site.api.get("connectors?brokers=true").json["connectors"][0]["broker"]
+        assert ("short_sessions" in broker["traits"]) == is_reported
 
 
 @emulated
