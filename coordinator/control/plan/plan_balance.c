@@ -149,6 +149,8 @@ struct command *plan_rebalance(const struct plan_input *in)
     struct command_list list = {0};
     struct planner p = {.in = in, .out = &list};
     placement_init(&p.placement, in->control, in->wall_ms);
+    /* Past connection failures do not count, because each target must reach the connectors before it takes over. */
+    p.placement.unreachable_ms = 0;
     balance(
         &(struct balance){.p = &p, .min_load_ratio = 1, .moves_max = in->policy->moves_max, .may_lose_inputs = true});
     planner_finish(&p);

@@ -414,6 +414,23 @@ TEST(outage_of_one_broker_does_not_unbalance_placement)
     world_free(&w);
 }
 
+TEST(manual_rebalancing_ignores_an_outage_that_has_ended)
+{
+    struct world w;
+    setup_broker_down(&w);
+    const struct instance *b = world_instance(&w, "b");
+    world_settle(&w);
+    CHECK(b->status == INSTANCE_RUNNING);
+    CHECK_INT(world_put(&w, "{'name':'h','pipelines':[{'name':'p','source':'s'},{'name':'q','source':'s'}]}", "mq"), 0);
+    world_settle(&w);
+    CHECK_INT(b->current.worker->assigned_count, 3);
+    struct plan_input in = {.control = w.control, .policy = &w.policy, .wall_ms = w.wall_ms, .node = 1, .ids = &w.ids};
+    struct command *cmd = plan_rebalance(&in);
+    CHECK(cmd != NULL && cmd->assigned.moves.count == 2);
+    command_free(cmd);
+    world_free(&w);
+}
+
 TEST(long_outage_with_a_failover_records_one_waiting_event)
 {
     struct world w;
