@@ -179,6 +179,17 @@ static bool set_bind(struct machine *identity, const struct run_machine_flags *f
                 identity->address);
 }
 
+/* A first machine that has lost its disk looks like a new site, unless another machine is running. */
+static bool has_site(const struct run_machine *m)
+{
+    return access(m->data_dir, F_OK) == 0 || errno != ENOENT ||
+           fail("--advertise needs an existing site, but %s is missing.\n"
+                "  If this machine belonged to a cluster, a new site would run the rules twice. Run 'perun invite "
+                "--replace %s' on another machine, and start this one with --join.\n"
+                "  To create a new site, start it once without --advertise; " SEE_GUIDE,
+                m->data_dir, m->identity.address);
+}
+
 bool run_machine_plan(struct run_machine *out, const struct run_machine_flags *flags)
 {
     out->folder = machine_path(flags->state_dir, MACHINE_FOLDER);
@@ -189,7 +200,8 @@ bool run_machine_plan(struct run_machine *out, const struct run_machine_flags *f
     if (!load_identity(out)) return false;
     if (out->is_new && flags->join == NULL && flags->advertise == NULL) return true;
     if (flags->join != NULL ? !use_join_file(out, flags) : out->is_new && !create_identity(out, flags)) return false;
-    return set_url(out, flags) && set_bind(&out->identity, flags);
+    bool needs_site = flags->advertise != NULL && flags->join == NULL;
+    return set_url(out, flags) && set_bind(&out->identity, flags) && (!needs_site || has_site(out));
 }
 
 /* ---- Asking the cluster ---- */

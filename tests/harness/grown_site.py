@@ -55,6 +55,10 @@ class GrownSite(contextlib.ExitStack):
         return self.machines[number]
 
     def start_first(self, **env):
+        """A new site first runs once without --advertise."""
+        if not (self.folder / "site/.perun/coordinator").exists():
+            alone = re.sub(r"--advertise \S+", "--port 0", self.advertise)
+            assert self.run(1, alone, **env).terminate() == 0
         return self.run(1, f"{self.advertise} --port {self.port}", **env)
 
     def start_joined(self, number, flags="", **env):

@@ -105,6 +105,10 @@ def test_a_site_grows_to_three_machines_and_replaces_the_first(grown, tmp_path):
     assert "expect this one at the address 127.0.0.1" in grown.shell("perun run site --advertise 127.0.0.9", status=1)
     emptied = f"{grown.advertise.strip()} --port {grown.port} --state-dir empty"
     assert "invite --replace 127.0.0.1" in grown.shell(emptied, status=1) and not (tmp_path / "empty").exists()
+    (tmp_path / "no-rules").mkdir()
+    with RunProcess(tmp_path, "no-rules", "--watch", "--state-dir", "empty") as site:
+        assert site.terminate() == 0
+    assert "still counts 127.0.0.1 as a machine" in grown.shell(emptied, status=1)
     (tmp_path / "site/.perun").rename(tmp_path / "disk")
     assert "rules twice" in grown.shell("perun run site --port 0", status=1) and not (tmp_path / "site/.perun").exists()
     (tmp_path / "disk").rename(tmp_path / "site/.perun")
@@ -162,7 +166,12 @@ def test_bad_join_files_change_nothing(grown, tmp_path):
     before = files_in(tmp_path / "site")
     assert "is damaged" in grown.shell(grown.advertise, status=1) and files_in(tmp_path / "site") == before
 
+    # No other machine runs, so only the missing state shows that the site may have existed.
     shutil.rmtree(tmp_path / "site/.perun")
+    (tmp_path / ".config/perun/site").unlink()
+    error = grown.shell(f"timeout 20 {grown.advertise.strip()} --port {grown.port}", status=1)
+    assert "invite --replace 127.0.0.1" in error and "once without --advertise" in error
+    assert not (tmp_path / "site/.perun").exists()
     grown.start_first()
     grown.shell(grown.invite)
     assert "for another cluster" in refusal((tmp_path / "m2.join").read_text())
