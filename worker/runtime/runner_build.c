@@ -128,7 +128,7 @@ void channel_free(struct channel *channel)
     free(channel->data->load.error);
     seen_free(&channel->data->seen[SEEN_MESSAGES]);
     seen_free(&channel->data->seen[SEEN_DELETIONS]);
-    topic_set_free(&channel->data->retained.topics);
+    own_retained_free(&channel->data->retained);
     if (channel->data->progress != NULL) channel->class->source->progress->free(channel->data->progress);
     source_session_free(&channel->data->session);
     source_session_free(&channel->data->refused);

@@ -114,6 +114,15 @@ def test_a_single_rule_gets_the_rest_once_and_keeps_newer_values(tmp_path, how, 
         expect_once(site, "a", [[tank, 2 if tank == updated else 1] for tank in range(ROWS)])
 
 
+def test_a_single_rule_gets_the_rest_once_if_its_filter_is_widened_between_batches(tmp_path):
+    with paced_site(tmp_path) as (site, proxy):
+        site.deploy(a=counter("a"))
+        wait_until(lambda: len(site.results["a"]) == BATCH, what="the first batch")
+        site.add("a", counter("a").replace("limit/+", "limit/#"))
+        proxy.send_retained()
+        expect_once(site, "a", [[tank, 1] for tank in range(ROWS)])
+
+
 def test_a_single_rule_counts_the_first_batch_once_after_a_failover_with_mqtt_3(tmp_path):
     with paced_site(tmp_path, version="3.1.1") as (site, proxy):
         site.deploy(a=counter("a"))

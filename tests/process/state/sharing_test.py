@@ -313,6 +313,28 @@ def test_rules_on_different_topics_get_only_their_own_messages_while_filters_cha
     assert site.results["gone"] == []
 
 
+@pytest.mark.parametrize("connector", [{}, {"version": "3.1.1"}, {"client": "paho"}], ids=["5", "3.1.1", "paho"])
+def test_a_single_rule_gets_only_the_new_retained_messages_of_a_changed_filter(site, connector):
+    def change(topic, *new):
+        site.add("a", rule("a", topic, source="plant"))
+        expected.extend(new)
+        site.expect("a", sums(expected))
+        expected.append(expected[-1] + 1)
+        site.send("in/x", {"seq": expected[-1]}, retain=True)
+        site.expect("a", sums(expected))
+
+    site.cluster.add_mqtt_connector("plant", **connector)
+    site.send("in/x", {"seq": 100}, retain=True)
+    site.send("in/y/z", {"seq": 200}, retain=True)
+    site.deploy(a=rule("a", "in/+", source="plant"))
+    expected = []
+    change("in/+", 100)
+    change("in/#", 200)
+    change("+/x")
+    site.send("in/y/z", {"seq": 300}, retain=True)
+    change("in/#", 300)
+
+
 def test_paused_rule_queues_no_messages_of_other_topics(site):
     site.deploy("a", quiet=rule("quiet", "rare"), fields={"buffer": "1MiB", "feed": "all"})
     site.do("pause", "quiet")

@@ -6,7 +6,8 @@
  * their position. The engine waits for the first batch, which has the position at which the fetch started. Later ones
  * follow the inputs that have arrived so far.
  *
- * Any other pipeline receives them through its own subscription, and requests them again if its connection ends. */
+ * Any other pipeline receives them through its own subscription, and requests them again if its connection ends.
+ * The broker also repeats them for a filter that replaces another, so `complete` outlasts the set of topics. */
 #include "worker/runtime/loading/retained.h"
 
 #include <inttypes.h>
@@ -50,6 +51,29 @@ static bool is_covered(const char *filters, struct text filter)
     return false;
 }
 
+/* Appends a line with the filter for the topics that two overlapping filters have in common. */
+static void append_intersection(struct text_builder *out, struct text a, struct text b)
+{
+    struct text level_a, level_b;
+    bool has_more = true;
+    while (has_more && !text_is(a, "#") && !text_is(b, "#")) {
+        has_more = text_cut(a, '/', &level_a, &a);
+        has_more &= text_cut(b, '/', &level_b, &b);
+        text_append_format(out, "%.*s%s", TEXT_ARGS(text_is(level_a, "+") ? level_b : level_a), has_more ? "/" : "");
+    }
+    if (has_more) text_append(out, text_is(a, "#") ? b : a);
+    text_append_char(out, '\n');
+}
+
+/* Returns the filters that request retained messages, one per line. The caller frees the string. */
+static char *requesting_filters(const struct source_session *session)
+{
+    OWNED(text_builder) list = {0};
+    for (uint32_t i = 0; i < session->filters_count; i++)
+        if (!session->filters[i].skips_stored) text_append_format(&list, "%s\n", session->filters[i].filter);
+    return mem_strdup(text_builder_cstr(&list));
+}
+
 static struct seen_topics *seen_of(const struct runner *runner)
 {
     return &runner_source(runner)->data->seen[SEEN_MESSAGES];
@@ -78,12 +102,10 @@ static struct text *pending_filters(const struct runner *runner, uint32_t *count
 
 static void record_fetched(const struct runner *runner)
 {
-    OWNED(text_builder) list = {0};
-    const struct source_session *session = &runner_source(runner)->data->session;
-    for (uint32_t i = 0; i < session->filters_count; i++)
-        if (!session->filters[i].skips_stored) text_append_format(&list, "%s\n", session->filters[i].filter);
-    if (runner->member->fetched == NULL || strcmp(runner->member->fetched, text_builder_cstr(&list)) != 0)
-        member_change(runner->member, MEMBER_FETCHED, bytes_of(text_builder_cstr(&list), list.length));
+    char *filters = requesting_filters(&runner_source(runner)->data->session);
+    if (runner->member->fetched == NULL || strcmp(runner->member->fetched, filters) != 0)
+        member_change(runner->member, MEMBER_FETCHED, bytes_of(filters, strlen(filters)));
+    free(filters);
 }
 
 /* ---- The fetch of a member ---- */
@@ -247,10 +269,26 @@ static void start_fetch(struct runner *runner, bool is_first)
 
 /* ---- A pipeline's own subscription ---- */
 
+void own_retained_free(struct own_retained *own)
+{
+    topic_set_free(&own->topics);
+    free(own->narrowed_to);
+    free(own->trusted);
+    *own = (struct own_retained){0};
+}
+
+/* Records that all retained messages of the current filters have arrived. */
 static void close_own(const struct channel *channel)
 {
-    topic_set_free(&channel->data->retained.topics);
-    if (seen_close(channel, SEEN_MESSAGES)) replication_flush(channel->runner->replication);
+    struct seen_topics *seen = &channel->data->seen[SEEN_MESSAGES];
+    char *filters = requesting_filters(&channel->data->session);
+    bool has_changed = seen->phase != SEEN_CLOSED || !text_equal(text_of(seen->complete), text_of(filters));
+    own_retained_free(&channel->data->retained);
+    seen_free(seen);
+    seen->complete = filters;
+    if (!has_changed) return;
+    seen_log(channel, SEEN_MESSAGES);
+    replication_flush(channel->runner->replication);
 }
 
 static void on_own_timer(uv_timer_t *timer)
@@ -268,27 +306,64 @@ static void on_own_timer(uv_timer_t *timer)
     }
 }
 
+/* Appends the parts of the current filters for which a surviving session has received all retained messages. */
+static void append_complete(struct text_builder *out, const struct source_session *session,
+                            const struct seen_topics *seen)
+{
+    struct text line;
+    for (const struct connection_filter *at = session->filters; at < session->filters + session->filters_count; at++) {
+        struct text filter = text_of(at->filter);
+        if (at->skips_stored) continue;
+        if (at->is_in_session && seen->phase == SEEN_CLOSED) {
+            text_append_format(out, "%s\n", at->filter);
+            continue;
+        }
+        for (struct text rest = text_of(seen->complete); text_cut(rest, '\n', &line, &rest);)
+            if (topic_filters_overlap(line, filter)) append_intersection(out, line, filter);
+    }
+}
+
+/* Returns the result of requesting_filters if an earlier filter had further topics. Otherwise returns NULL. */
+static char *narrowed_filters(const struct source_session *session)
+{
+    char *filters = requesting_filters(session);
+    for (uint32_t i = 0; i < session->previous_filters_count; i++)
+        if (!is_covered(filters, text_of(session->previous_filters[i]))) return filters;
+    free(filters);
+    return NULL;
+}
+
 void retained_on_subscribe(const struct channel *channel, enum subscribe_cause cause)
 {
     OWNED(text_builder) complete = {0};
     struct runner *runner = channel->runner;
     const struct source_session *session = &channel->data->session;
-    const struct seen_topics *seen = &channel->data->seen[SEEN_MESSAGES];
+    struct seen_topics *seen = &channel->data->seen[SEEN_MESSAGES];
+    struct own_retained *own = &channel->data->retained, next = {.cause = cause};
     if (runner->is_carrier || channel->is_retired || session->filters_count == 0 || !channel_may_pause(channel)) return;
     bool is_interrupted = cause == SUBSCRIBE_RESUMED_SESSION && seen->phase == SEEN_RECEIVING;
-    /* The broker still sends the rest for the filters that an edit keeps. */
-    bool is_continued = is_interrupted ||
-                        (cause == SUBSCRIBE_EDIT && seen->phase != SEEN_CLOSED && !channel->data->replaces_own_filter);
+    bool is_continued = cause != SUBSCRIBE_NEW_SESSION && seen->phase != SEEN_CLOSED;
     bool has_new = cause != SUBSCRIBE_RESUMED_SESSION;
+    if (cause != SUBSCRIBE_NEW_SESSION) append_complete(&complete, session, seen);
     for (struct connection_filter *at = session->filters; at < session->filters + session->filters_count; at++) {
-        at->repeats_stored = is_interrupted && !at->skips_stored && !is_covered(seen->complete, text_of(at->filter));
-        has_new |= !at->was_subscribed;
-        if (at->was_subscribed && cause != SUBSCRIBE_NEW_SESSION) text_append_format(&complete, "%s\n", at->filter);
+        at->repeats_stored = is_interrupted && !at->skips_stored && !is_covered(complete.data, text_of(at->filter));
+        has_new |= !at->was_subscribed || !at->is_in_session;
     }
-    topic_set_free(&channel->data->retained.topics);
-    channel->data->retained = (struct own_retained){.cause = cause};
-    if (!is_continued && has_new) seen_open(channel, SEEN_MESSAGES, complete.data);
-    if (!is_continued && !has_new) close_own(channel);
+    if (is_continued) {
+        next.narrowed_to = narrowed_filters(session);
+        next.may_repeat = seen->phase == SEEN_RECEIVING && channel->data->replaces_own_filter;
+        mem_replace(&next.trusted, own->narrowed_to);
+    }
+    own_retained_free(own);
+    *own = next;
+    if (!is_interrupted && !has_new) {
+        close_own(channel);
+    } else if (!is_continued) {
+        seen_open(channel, SEEN_MESSAGES, complete.data);
+    } else if (!text_equal(text_of(seen->complete), text_builder_view(&complete))) {
+        mem_replace(&seen->complete, complete.data);
+        seen_log(channel, SEEN_MESSAGES);
+    }
     replication_flush(runner->replication);
     (void)uv_timer_start(&runner->data->retained.timer, on_own_timer, OWN_POLL_MS, 0);
 }
@@ -299,6 +374,17 @@ static bool was_sent_on_subscription(const struct channel *channel, const struct
     if (message->is_stored) return true;
     const struct connection_filter *filter = source_session_find_filter(&channel->data->session, message->topic);
     return filter != NULL && !filter->skips_stored;
+}
+
+/* True if the rule already has the topic's retained message, or a newer one. */
+static bool was_received(const struct channel *channel, struct text topic)
+{
+    const struct seen_topics *seen = &channel->data->seen[SEEN_MESSAGES];
+    const char *trusted = channel->data->retained.trusted;
+    if (topic_set_has(&seen->topics, topic) && (trusted == NULL || is_covered(trusted, topic))) return true;
+    const struct connection_filter *filter = source_session_find_filter(&channel->data->session, topic);
+    bool is_requested = filter != NULL && (!filter->is_in_session || filter->repeats_stored);
+    return is_requested && is_covered(seen->complete, topic);
 }
 
 bool retained_is_outdated(const struct channel *channel, const struct connection_message *message)
@@ -317,8 +403,9 @@ bool retained_is_outdated(const struct channel *channel, const struct connection
         message->may_be_queued || (message->is_stored && !message->is_durable && !seen_has_retained(channel, message));
     bool may_be_live =
         own->cause == SUBSCRIBE_RESUMED_SESSION ? may_be_missed || (message->is_stored && !is_first) : !is_first;
+    if (own->may_repeat && !may_be_missed && seen_has_retained(channel, message)) may_be_live = false;
     bool needs_outputs = message->is_duplicate && !channel->runner->has_feed;
-    return !may_be_live && !needs_outputs && topic_set_has(&seen->topics, message->topic);
+    return !may_be_live && !needs_outputs && was_received(channel, message->topic);
 }
 
 /* ---- Starting and stopping ---- */

@@ -18,7 +18,9 @@ enum seen_phase { SEEN_CLOSED = 0, SEEN_OPEN = 1, SEEN_RECEIVING = 2 };
 
 struct seen_topics {
     enum seen_phase phase;
-    char *complete; /* The filters whose retained messages had arrived before the set was opened, one per line. */
+    /* The filters whose retained messages had arrived before the set was opened, one per line. A channel with its own
+     * subscription keeps this list while the set is closed. */
+    char *complete;
     struct topic_set topics;
 };
 

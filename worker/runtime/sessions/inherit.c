@@ -235,7 +235,6 @@ static void inherit_subscribed(struct channel *channel, const struct channel *fr
 static void inherit_seen(const struct runner *next, const struct channel *from)
 {
     OWNED(bytes_buffer) saved = {0};
-    if (from->data->seen[SEEN_MESSAGES].phase != SEEN_RECEIVING) return;
     seen_write(from, SEEN_MESSAGES, &saved);
     (void)seen_read(next, bytes_buffer_view(&saved));
 }
@@ -306,7 +305,8 @@ void runner_inherit(struct runner *next, const struct runner *before, uint64_t s
         for (uint32_t i = 0; is_same_session && !before->is_retired && i < from->data->session.filters_count; i++)
             if (!has_filter(channel, &from->data->session.filters[i]))
                 mark_overlaps(next, from, &from->data->session.filters[i]);
-        if (is_same_session && !before->has_feed && !channel->data->replaces_own_filter) inherit_seen(next, from);
+        if (is_same_session && !before->has_feed && before->program != NULL) inherit_seen(next, from);
+        if (is_same_session) mem_replace(&channel->data->retained.narrowed_to, from->data->retained.narrowed_to);
         for (uint32_t i = 0; i < from->data->session.filters_count; i++)
             source_session_add_previous_filter(&channel->data->session, from->data->session.filters[i].filter);
         for (uint32_t i = 0; i < from->data->session.previous_filters_count; i++)

@@ -142,7 +142,8 @@ static void write_positions(struct bytes_buffer *out, const struct channel *chan
 static void write_seen(struct bytes_buffer *out, const struct channel *channel)
 {
     for (enum seen_kind kind = SEEN_MESSAGES; kind <= SEEN_DELETIONS; kind++) {
-        if (channel->data->seen[kind].phase == SEEN_CLOSED) continue;
+        const struct seen_topics *seen = &channel->data->seen[kind];
+        if (seen->phase == SEEN_CLOSED && text_of(seen->complete).length == 0) continue;
         size_t body_at = begin_section(out, SECTION_SEEN);
         seen_write(channel, kind, out);
         end_section(out, body_at);
