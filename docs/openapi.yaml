@@ -113,7 +113,9 @@ parameters:
     description: Accept that a change of shards or of a broker session may process messages twice.
   discard_backlog:
     schema: boolean
-    description: Accept that the backlogs of deleted pipelines are lost, and that their alarms may stay raised.
+    description: >-
+      Accept the loss of the records that [an edit strands](../groups.md#edits-and-backlogs). For deleted pipelines,
+      accept that their backlogs are lost, and that their alarms may stay raised.
   skip_check:
     schema: boolean
     description: Store the edit without [checking it](../groups.md#checking-edits).

@@ -5,7 +5,7 @@
 
 #define CONFIRM_RESET_HELP "do not ask for confirmation if operator state would be reset"
 #define CONFIRM_DUPLICATES_HELP "do not ask for confirmation if a change may process messages twice"
-#define CONFIRM_BACKLOG_HELP "delete pipelines even if a backlog or the end of an alarm is then lost"
+#define CONFIRM_BACKLOG_HELP "proceed even if a backlog or the end of an alarm is then lost"
 #define CONFIRM_SKIP_CHECK_HELP "store edits without checking that their brokers, databases and secrets work"
 
 struct confirmations { /* The consequences that the user has accepted. */

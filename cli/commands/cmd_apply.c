@@ -53,12 +53,18 @@ static bool has_code(const struct client_response *response, const char *code)
     return strcmp(json_text_or(response->json, "code", ""), code) == 0;
 }
 
+static bool protects_backlog(const struct client_response *response)
+{
+    return has_code(response, "confirmation_required") &&
+           strstr(json_text_or(response->json, "error", ""), "discard_backlog=true") != NULL;
+}
+
 /* Returns the outcome of the parts in a write that failed. A group's confirmations are known from its dry run, so the
- * coordinator asks for one only if a deletion would lose records that can still be delivered. */
+ * coordinator asks for one only if a change would lose records that can still be delivered. */
 static enum part_status status_of_error(const struct spec_item *item, const struct client_response *response)
 {
     if (has_code(response, "superseded")) return PART_STORED;
-    if (has_code(response, "check_failed")) return PART_DEFERRED;
+    if (has_code(response, "check_failed") || protects_backlog(response)) return PART_DEFERRED;
     if (has_code(response, "confirmation_required")) return item->is_connector ? PART_REJECTED : PART_DEFERRED;
     return client_is_invalid(response) ? PART_REJECTED : PART_DEFERRED;
 }
@@ -119,15 +125,26 @@ static int connector_exit_code(struct client *client, const struct spec_item *it
     return exit_code;
 }
 
+/* Version 0.4.0 rejects discard_backlog for a connector or a single rule, so it is sent only after a refusal. Returns
+ * true if the request must be repeated with *sent. */
+static bool add_discard(struct client *client, const struct client_response *response, struct confirmations *sent)
+{
+    if (sent->discards_backlog || !protects_backlog(response)) return false;
+    sent->discards_backlog = options_of(client)->accepted.discards_backlog;
+    return sent->discards_backlog;
+}
+
 static int put_connector(struct client *client, const struct spec_item *item, struct client_response *response)
 {
     struct confirmations accepted = options_of(client)->accepted;
-    accepted.discards_backlog = false; /* The route rejects this parameter. */
-    int exit_code = send_with_query(client, HTTP_PUT, "/connectors/", item, confirm_query(accepted), response);
-    if (exit_code != EXIT_OK || !confirm_session_change(response)) return exit_code;
-    accepted.allows_duplicates = true;
-    client_response_free(response);
-    return send_with_query(client, HTTP_PUT, "/connectors/", item, confirm_query(accepted), response);
+    for (accepted.discards_backlog = false;; client_response_free(response)) {
+        int exit_code = send_with_query(client, HTTP_PUT, "/connectors/", item, confirm_query(accepted), response);
+        if (exit_code != EXIT_OK) return exit_code;
+        if (add_discard(client, response, &accepted)) continue;
+        if (accepted.allows_duplicates || protects_backlog(response) || !confirm_session_change(response))
+            return EXIT_OK;
+        accepted.allows_duplicates = true;
+    }
 }
 
 static int apply_connector(struct client *client, const struct spec_item *item)
@@ -294,12 +311,15 @@ static int apply_group(struct client *client, const struct spec_item *item)
 static int put_rule(struct client *client, const struct spec_item *item, const struct rules_merge *merge,
                     struct confirmations accepted, struct client_response *response)
 {
-    OWNED(text_builder) path = {0}, body = {0};
-    accepted.discards_backlog = false; /* The route removes no pipeline, so it rejects this parameter. */
-    client_append_pipeline(&path, item->name, item->parts.items[0].name);
-    text_append_format(&path, "?wait=%g%s", client_begin_wait(client), confirm_query(accepted));
+    OWNED(text_builder) body = {0};
     rules_write_pipeline(&body, merge, &item->parts.items[0]);
-    return client_call(client, HTTP_PUT, text_builder_cstr(&path), text_builder_cstr(&body), response);
+    for (accepted.discards_backlog = false;; client_response_free(response)) {
+        OWNED(text_builder) path = {0};
+        client_append_pipeline(&path, item->name, item->parts.items[0].name);
+        text_append_format(&path, "?wait=%g%s", client_begin_wait(client), confirm_query(accepted));
+        int exit_code = client_call(client, HTTP_PUT, text_builder_cstr(&path), text_builder_cstr(&body), response);
+        if (exit_code != EXIT_OK || !add_discard(client, response, &accepted)) return exit_code;
+    }
 }
 
 /* Writes all rules as one version. The response is 412 if the group has changed since the merge. */

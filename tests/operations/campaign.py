@@ -221,6 +221,8 @@ class Campaign:
             problem = f"{method} {path} returned {status} {response}"
             if status in (0, 421, 502, 503, 504) or (status == 409 and response["code"] == "shards_busy"):
                 return problem
+            if status == 409 and "the edit drops" in response["error"]:  # The report of a backlog outlasts it.
+                return problem
             assert status < 300 or status in refusals or response["code"] in refusals, problem
             return None
 

@@ -9,6 +9,7 @@
 #include "common/vpl/program/feedback.h"
 #include "common/vpl/program/program_key.h"
 #include "common/vpl/syntax/secrets.h"
+#include "coordinator/api/compile/dropped.h"
 #include "coordinator/api/compile/outline.h"
 #include "common/base/tzdata.h"
 #include "common/base/workdir.h"
@@ -440,9 +441,11 @@ static void put_warning(const struct loss_report *report, const char *message)
                       TEXT(""), NULL, message);
 }
 
-/* Reports the state that is lost if pipeline `at` of `spec` replaces the deployed pipeline of the same name. */
+/* Reports the state that is lost if pipeline `at` of `spec` replaces the deployed pipeline of the same name. Appends
+ * the result of dropped_append to `dropped`. */
 static enum shard_change put_state_losses(const struct loss_report *report, const struct control *control,
-                                          const struct spec *spec, uint32_t at, const struct vpl_options *options)
+                                          const struct spec *spec, uint32_t at, const struct vpl_options *options,
+                                          struct text_builder *dropped)
 {
     const struct spec_pipeline *pipeline = &spec->pipelines.items[at];
     const struct group *group = control_group(control, spec->name);
@@ -463,6 +466,7 @@ static enum shard_change put_state_losses(const struct loss_report *report, cons
         put_state_message(report, DIAG_WARNING, TEXT(""), NULL,
                           "any state may be reset because the deployed program no longer compiles");
     bool has_new_session = changes_session(group, pipeline, is_edited ? old : NULL, report->program);
+    if (old != NULL) dropped_append(dropped, old, report->program);
     program_free(old);
     if (has_new_session) put_warning(report, SESSION_CHANGE_WARNING);
     if (!division.is_replaced) return has_new_session ? SHARDS_KEPT_WITH_NEW_SESSION : SHARDS_KEPT;
@@ -789,12 +793,14 @@ static void describe_update(struct compiled *out, const struct control *control,
 {
     const struct spec_pipeline *pipeline = &spec->pipelines.items[at];
     const struct group *group = control_group(control, spec->name);
-    OWNED(text_builder) losses = {0};
+    OWNED(text_builder) losses = {0}, dropped = {0};
     struct json_writer w = json_writer_of(&losses);
     json_begin_array(&w);
-    out->shard_changes[at] = put_state_losses(
-        &(struct loss_report){notes.diagnostics, &w, notes.pipeline, notes.program}, control, spec, at, options);
+    out->shard_changes[at] =
+        put_state_losses(&(struct loss_report){notes.diagnostics, &w, notes.pipeline, notes.program}, control, spec, at,
+                         options, &dropped);
     json_end_array(&w);
+    out->dropped[at] = arena_text(&out->arena, text_of(text_builder_cstr(&dropped))).data;
     out->state_losses[at] = arena_strndup(&out->arena, losses.data, losses.length);
     struct feed_context context = feed_context_of(spec, pipeline, notes.program, options);
     put_feed_note(&notes, group, context);
@@ -865,6 +871,7 @@ int compile_group(struct compiled *out, const struct control *control, struct sp
     out->zones = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->zones);
     out->uses = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->uses);
     out->state_losses = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->state_losses);
+    out->dropped = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->dropped);
     out->has_alarms = arena_zalloc(&out->arena, spec->pipelines.count + 1);
     out->shard_changes = arena_zalloc(&out->arena, spec->pipelines.count + 1);
     struct program **programs = mem_zalloc_array(spec->pipelines.count + 1, sizeof *programs);

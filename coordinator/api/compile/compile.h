@@ -28,6 +28,7 @@ struct compiled { /* Free with compiled_free. */
     const char **zones; /* One list per pipeline (zone_rules.h). */
     const char **outlines; /* One per pipeline (outline.h). */
     const char **state_losses; /* For each pipeline, a JSON array that describes the state that the update discards. */
+    const char **dropped; /* One list per pipeline (dropped.h). */
     uint8_t *shard_changes; /* An enum shard_change for each pipeline. */
     bool *has_alarms; /* For each pipeline. */
     uint32_t pipelines_count;

@@ -8,6 +8,7 @@
 #include "common/catalog/connector_params.h"
 #include "common/catalog/connector_type.h"
 #include "coordinator/api/handler.h"
+#include "coordinator/api/routes/backlogs.h"
 #include "coordinator/api/worker_calls/check.h"
 #include "coordinator/api/worker_calls/inspect.h"
 #include "coordinator/api/compile/session_change.h"
@@ -368,7 +369,9 @@ void api_connector_put(struct request *req)
                      spec.name, fixed);
         return;
     }
-    if (!check_sessions(req, &spec)) return;
+    bool may_discard = false;
+    if (!check_sessions(req, &spec) || !api_query_bool(req, "discard_backlog", &may_discard)) return;
+    if (!may_discard && !req->is_dry_run && !api_check_connector_backlogs(req, &stored->spec, &spec)) return;
     struct connector_update *roll = request_state(req, sizeof *roll);
     roll->name = request_copy(req, spec.name);
     roll->wait_ms = wait_ms;

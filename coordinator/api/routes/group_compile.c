@@ -43,8 +43,8 @@ static uint64_t hash_inputs(const struct control *control, const struct spec *sp
 }
 
 /* The job's result is this header followed by compiled.shard_changes, compiled.has_alarms and NUL-terminated strings:
- * the diagnostics, the reads, and for each pipeline the names of its connectors, an empty string, its outline and its
- * time zones. */
+ * the diagnostics, the reads, and for each pipeline the names of its connectors, an empty string, its outline, its
+ * time zones and its dropped tables and topics. */
 struct result_header {
     uint64_t inputs_hash, pipelines_count;
 };
@@ -77,6 +77,7 @@ static void respond_compiled(struct request *req, const struct compiled *compile
         put_string(&out, "");
         put_string(&out, compiled->outlines[i]);
         put_string(&out, compiled->zones[i]);
+        put_string(&out, compiled->dropped[i]);
     }
     request_respond_as(req, 200, "application/octet-stream", text_builder_view(&out));
 }
@@ -113,10 +114,12 @@ static void on_compiled(struct request *req, struct text body)
     struct plan_use *uses = arena_zalloc(&req->arena, (header.pipelines_count + 1) * sizeof *uses);
     const char **outlines = arena_alloc(&req->arena, (header.pipelines_count + 1) * sizeof *outlines);
     const char **zones = arena_alloc(&req->arena, (header.pipelines_count + 1) * sizeof *zones);
+    const char **dropped = arena_alloc(&req->arena, (header.pipelines_count + 1) * sizeof *dropped);
     compilation->inputs_hash = header.inputs_hash;
     compilation->result = (struct api_compiled){.uses = uses,
                                                 .outlines = outlines,
                                                 .zones = zones,
+                                                .dropped = dropped,
                                                 .shard_changes = (const uint8_t *)copy + sizeof header,
                                                 .has_alarms = (const bool *)has_alarms,
                                                 .diagnostics = take_string(&at)};
@@ -125,6 +128,7 @@ static void on_compiled(struct request *req, struct text body)
         uses[i] = take_use(&req->arena, &at);
         outlines[i] = take_string(&at);
         zones[i] = take_string(&at);
+        dropped[i] = take_string(&at);
     }
     request_to_leader(req);
 }

@@ -1,8 +1,6 @@
 /* Handlers that read and write the specs of groups and of single pipelines. A deployment compiles the programs, plans
  * their placement, has an edit checked by the workers, commits the group and waits until its pipelines run. */
 
-#include <inttypes.h>
-
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/catalog/connector_params.h"
@@ -15,16 +13,13 @@
 #include "coordinator/api/compile/session_change.h"
 #include "coordinator/api/compile/zone_rules.h"
 #include "coordinator/api/routes/alarms.h"
+#include "coordinator/api/routes/backlogs.h"
 #include "coordinator/api/routes/explain.h"
 #include "coordinator/api/routes/group_compile.h"
 #include "coordinator/api/routes/groups.h"
 #include "coordinator/control/state/health.h"
-#include "coordinator/sessions/telemetry.h"
 
 #define PENDING_DELETION "Pipeline '%s' is deleted, but stays until its sinks have received `removed` for its alarms"
-#define REPORT_DELAY_MS 7000u /* The time in which a new assignment reports its backlogs, with default heartbeats. */
-#define REPORT_POLL_MS 200u
-#define REPORT_LEFT_MS_MIN 2000u /* A deletion waits for such a report while this much time is left. */
 #define MASK_SLICE_BYTES (256u << 10) /* Source text that a list request masks in one loop iteration. */
 
 /* ---- Reading groups ---- */
@@ -403,62 +398,22 @@ static bool check_shard_changes(struct request *req, const struct put *put, cons
     return true;
 }
 
-/* True if the replicated state suggests a backlog whose size is unknown. Sizes come with heartbeats, so they are
- * missing without a worker and after a restart of the coordinator. The first heartbeats after a takeover omit them. */
-static bool has_unreported_backlog(const struct request *req, const struct instance *instance)
-{
-    static const enum condition_type signs[] = {CONDITION_SINK_BACKLOG, CONDITION_BUFFER_FULL,
-                                                CONDITION_FALLING_BEHIND};
-    if (!instance->has_run || !instance_has_feed(instance)) return false;
-    bool has_report = telemetry_row(req->backend->telemetry, instance) != NULL;
-    bool is_new = clock_wall_ms() < instance->assigned_at_ms + REPORT_DELAY_MS;
-    for (size_t i = 0; i < ARRAY_COUNT(signs); i++) {
-        const struct condition_record *record = health_record(instance, signs[i]);
-        if (record == NULL || !record->is_active) continue;
-        if (!has_report || (is_new && record->since_ms < instance->assigned_at_ms)) return true;
-    }
-    return !has_report && instance_must_pause(instance);
-}
-
-/* Returns false if a pipeline that `next` does not have could lose its backlog. It then responds with an error, or
- * restarts the request to wait for a report. `next` is NULL if the group is deleted. */
-static bool check_backlogs(struct request *req, const struct group *group, const struct spec *next)
-{
-    for (uint32_t i = 0; i < group->instances.count; i++) {
-        const struct instance *instance = group->instances.items[i];
-        if (instance_is_being_deleted(instance)) continue;
-        if (next != NULL && spec_pipeline_find(next, text_of(instance_spec(instance)->name)) != NULL) continue;
-        uint64_t records = telemetry_backlog_records(req->backend->telemetry, instance, NULL);
-        /* A quarantined instance may have no worker that reports its backlog. */
-        bool is_quarantined = instance_is_quarantined(instance) && instance_has_feed(instance);
-        if (records == 0 && !is_quarantined) {
-            if (!has_unreported_backlog(req, instance)) continue;
-            if (instance->current.worker != NULL && request_left_ms(req) > REPORT_LEFT_MS_MIN) {
-                request_restart(req, REPORT_POLL_MS);
-                return false;
-            }
-        }
-        OWNED(text_builder) backlog = {0};
-        if (records > 0)
-            text_append_format(&backlog, "has a backlog of %" PRIu64 " records", records);
-        else
-            text_append_format(&backlog, "%s and may have a backlog",
-                               is_quarantined ? "is quarantined" : "has no report from a worker");
-        request_fail(req, 409, "confirmation_required",
-                     "Pipeline '%s' %s, which would be lost. Let it catch up" DISCARD_FIX, instance->name,
-                     text_builder_cstr(&backlog));
-        return false;
-    }
-    return true;
-}
-
-/* Checks that the deletion of the pipelines that `next` does not have loses nothing without the client's consent.
- * Returns as api_check_alarms does. `group` may be NULL. */
-static bool check_deletions(struct request *req, const struct group *group, const struct spec *next, bool *may_discard)
+/* Checks that replacing the group with `next` loses nothing without the client's consent. The parameters are those of
+ * api_check_backlogs, but `group` may be NULL. Returns as api_check_alarms does. */
+static bool check_losses(struct request *req, const struct group *group, const struct spec *next,
+                         const char *const *dropped, bool *may_discard)
 {
     if (!api_query_bool(req, "discard_backlog", may_discard)) return false;
-    return group == NULL ||
-           (api_check_alarms(req, group, next, *may_discard) && (*may_discard || check_backlogs(req, group, next)));
+    return group == NULL || (api_check_alarms(req, group, next, *may_discard) &&
+                             (*may_discard || api_check_backlogs(req, group, next, dropped)));
+}
+
+/* `group` may be NULL. */
+static bool deletes_pipeline(const struct group *group, const struct spec *next)
+{
+    for (uint32_t i = 0; group != NULL && i < group->spec->pipelines.count; i++)
+        if (spec_pipeline_find(next, text_of(group->spec->pipelines.items[i].name)) == NULL) return true;
+    return false;
 }
 
 /* Responds with an error and returns false if `next` needs a name that a deletion still uses. `group` may be NULL. */
@@ -495,7 +450,7 @@ static void propose_put(struct request *req, const struct put *put)
     const struct api_compiled *compiled = api_compile(req, put->spec);
     if (compiled == NULL || !check_shard_changes(req, put, compiled->shard_changes)) return;
     bool may_discard = false;
-    if (!check_deletions(req, put->group, put->spec, &may_discard)) return;
+    if (!check_losses(req, put->group, put->spec, compiled->dropped, &may_discard)) return;
     for (uint32_t i = 0; i < put->spec->pipelines.count; i++)
         zone_rules_attach(&put->spec->pipelines.items[i], compiled->zones[i]);
     struct command *command =
@@ -513,7 +468,8 @@ static void propose_put(struct request *req, const struct put *put)
     }
     add_outlines(command, compiled->outlines, put->spec->pipelines.count);
     add_alarm_pipelines(command, put->spec, compiled->has_alarms);
-    command->group_put.discards_backlog = may_discard;
+    /* The consent to an edit must not end the wait of an earlier deletion. */
+    command->group_put.discards_backlog = may_discard && (!is_edit || deletes_pipeline(put->group, put->spec));
     request_claim(req, command, command->group_put.id);
     begin_deploy(req, command->group_put.id, command->group_put.version, wait_ms, put->status);
     record_changes(req, put->group, put->spec);
@@ -808,7 +764,7 @@ void api_group_delete(struct request *req)
     uint64_t wait_ms;
     if (group == NULL || !api_check_if_match(req, group) || !api_query_wait(req, &wait_ms)) return;
     if (group_is_being_deleted(group) && !check_repeated_deletion(req, group, NULL)) return;
-    if (!check_deletions(req, group, NULL, &may_discard)) return;
+    if (!check_losses(req, group, NULL, NULL, &may_discard)) return;
     struct group_deletion *deletion = request_state(req, sizeof *deletion);
     *deletion = (struct group_deletion){request_copy(req, group->id), wait_ms};
     bool has_match = http_request_header(req->received, "if-match", &ignored) && !text_is(ignored, "*");

@@ -314,6 +314,32 @@ def test_rows_wait_for_a_table_that_disappears(scene, db):
     scene.check(10)
 
 
+@pytest.mark.parametrize("discards", [False, True], ids=["view", "discard"])
+def test_correcting_a_table_name_loses_queued_rows_only_with_consent(scene, db, discards):
+    def put(operators, query=""):
+        source = f'stream Out = Reading.from(mq, topic: "{scene.name}", type: null){operators}'
+        return scene.api.put(f"pipelines/{scene.name}/p?wait=9{query}", {"source": source})
+
+    db.sql("CREATE TABLE old (seq int, total bigint)")
+    scene.put(TOTALS.replace('"t"', '"old"'))
+    db.sql("ALTER TABLE old RENAME TO t")
+    scene.send(range(10))
+    scene.wait_error("view of the correct table, or drop them with 'perun apply --discard-backlog'")
+    wait_until(lambda: b'"records":10,' in scene.api.get("metrics").body, what="the backlog")
+    refused = put(TOTALS)
+    assert refused.status == 409 and 'drops the table "old"' in refused.json["error"]
+    assert scene.api.get(f"pipeline-groups/{scene.name}").json["version"] == 1
+    if discards:
+        assert put(TOTALS, "&discard_backlog=true").status == 200
+        assert len(scene.wait_letters(10)) == 10
+    else:
+        db.sql("CREATE VIEW old AS SELECT * FROM t")
+        wait_until(lambda: put(TOTALS).status == 200, 60, "the correction")
+    scene.send([10])
+    expected = [(seq, sum(range(seq + 1))) for seq in range(10 if discards else 0, 11)]
+    assert db.wait_rows("SELECT seq, total FROM t ORDER BY seq", len(expected)) == expected
+
+
 def test_update_is_refused_without_access_to_the_progress_tables(scene, db):
     db.sql("CREATE TABLE t (seq int, total bigint)")
     db.admin(f"CREATE USER other PASSWORD '{PASSWORD}'; GRANT INSERT ON t TO other")

@@ -3,10 +3,12 @@ import collections
 import contextlib
 import functools
 import itertools
+import json
 
 import pytest
 
 from tests.harness.broker import Bridge
+from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.preload import faulty_sin
 from tests.harness.process import free_port, wait_until
@@ -311,6 +313,42 @@ def test_rules_on_different_topics_get_only_their_own_messages_while_filters_cha
         site.expect(name, sums(sent[name]))
     site.expect("q", sums(before + sent["moved"]))
     assert site.results["gone"] == []
+
+
+@pytest.mark.parametrize("neighbors", ["", "b"], ids=["alone", "shared"])
+def test_an_edit_drops_the_topics_of_a_paused_rule_only_with_consent(site, neighbors, tmp_path):
+    site.deploy(*neighbors, a=rule("a", "in/+"))
+    site.do("pause", "a")
+    site.publish(5)
+    site.send("in/y", {"seq": 100})
+    assert site.put("a", rule("a", "in/#")).status == 200
+    for refused in (
+        site.put("a", rule("a")),
+        site.put_group({name: rule(name) for name in neighbors + "a"}),
+        site.api.post("pipeline-groups/g/rollback", {"version": 1}),
+    ):
+        assert refused.status == 409 and 'is paused, and the edit drops topics of "in/#"' in refused.json["error"]
+    (tmp_path / "a.vpl").write_text(rule("a"))
+    apply = site.cluster, "apply", tmp_path / "a.vpl", "--group", "g"
+    assert "--discard-backlog" in perun(*apply).stderr
+    assert site.api.get("pipeline-groups/g").json["version"] == 2
+    assert perun(*apply, "--discard-backlog").returncode == 0
+    site.do("resume", "a")
+    site.send("in/x", {"seq": 5})
+    site.expect("a", sums(range(6)))
+
+
+def test_a_connector_drops_the_default_topic_of_a_paused_rule_only_with_consent(site, tmp_path):
+    site.cluster.add_mqtt_connector("plant", topic="in/x")
+    site.deploy(a=rule("a", source="plant").replace(', topic: "in/x"', ""))
+    site.do("pause", "a")
+    params = {**site.api.get("connectors/plant").json["params"], "topic": "in/y"}
+    connector = {"name": "plant", "connector_type": "mqtt", "params": params}
+    (tmp_path / "plant.json").write_text(json.dumps({"connectors": [connector]}))
+    apply = site.cluster, "apply", tmp_path / "plant.json"
+    assert 'is paused, and the edit drops topics of "in/x"' in perun(*apply).stderr
+    assert perun(*apply, "--discard-backlog").returncode == 0
+    assert site.api.get("connectors/plant").json["params"]["topic"] == "in/y"
 
 
 @pytest.mark.parametrize("connector", [{}, {"version": "3.1.1"}, {"client": "paho"}], ids=["5", "3.1.1", "paho"])
