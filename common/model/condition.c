@@ -4,6 +4,8 @@
 /* Invalid inputs need action once this many have arrived over a longer time than this. */
 #define INVALID_INPUTS_MIN 10u
 #define INVALID_INPUTS_SPAN_MS 60000u
+/* This many events that are dropped for their time need action at once, as after the upload of a gateway's buffer. */
+#define MISTIMED_BURST_MIN 100u
 
 static const struct row {
     enum condition_type condition; /* The row that supplies the name, the severity, the alert and the impact. */
@@ -43,9 +45,11 @@ bool condition_is_named(enum condition_type type, const char *name)
 
 bool condition_is_minor(enum condition_type type, uint64_t count, uint64_t span_ms, const char *fix)
 {
+    bool is_mistimed = type == CONDITION_INPUTS_LATE || type == CONDITION_INPUTS_AHEAD;
+    if (is_mistimed && count >= MISTIMED_BURST_MIN) return false;
     /* A report of rejected inputs has its own fix only if they were lost at a limit. */
-    bool is_invalid = (type == CONDITION_INPUTS_REJECTED && fix == NULL) || type == CONDITION_INPUTS_LATE ||
-                      type == CONDITION_INPUTS_AHEAD || type == CONDITION_INPUTS_MISTYPED;
+    bool is_invalid =
+        is_mistimed || (type == CONDITION_INPUTS_REJECTED && fix == NULL) || type == CONDITION_INPUTS_MISTYPED;
     return is_invalid && (count < INVALID_INPUTS_MIN || span_ms <= INVALID_INPUTS_SPAN_MS);
 }
 
