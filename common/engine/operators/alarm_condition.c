@@ -194,6 +194,8 @@ static struct alarm_verdict test(struct pipeline *p, const struct stage *stage, 
     if (cell != NULL && alarm_state_of(stage, cell)->is_active) {
         if (when == PROGRAM_TRUE)
             leaves = PROGRAM_FALSE;
+        else if (when == PROGRAM_UNKNOWN && p->vm.window_tests.has_withheld)
+            leaves = PROGRAM_UNKNOWN; /* `clear` must not end an alarm that the withheld test may still justify. */
         else if (stage->op->alarm->clear.count > 0)
             leaves = evaluate(p, &stage->op->alarm->clear, event, PROGRAM_TRUE);
         else if (when == PROGRAM_FALSE)

@@ -275,7 +275,7 @@ static struct value window_test(struct vm *vm, struct instruction in, struct val
 {
     struct vm_window_tests *tests = &vm->window_tests;
     uint64_t bit = UINT64_C(1) << in.a;
-    bool is_satisfied = logic_truth(operand_bool(result)) == in.b;
+    bool is_satisfied = in.b != PROGRAM_UNKNOWN && logic_truth(operand_bool(result)) == in.b;
     if (tests->is_trial && is_satisfied) tests->doubtful |= bit;
     if (!tests->is_trial && !(is_satisfied && (tests->doubtful & bit) != 0)) return result;
     tests->has_withheld |= !tests->is_trial;

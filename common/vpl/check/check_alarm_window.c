@@ -34,6 +34,7 @@ struct reader { /* An expression whose fields come from the builders in [first, 
     uint32_t first, end;
     bool is_found;
     bool (*is_wanted)(uint32_t aggregate); /* For visit_aggregates(). */
+    bool is_current_only; /* Ignores prev() and looked-up rows, which do not come from the current result. */
 };
 
 static bool charge(struct search *search)
@@ -73,11 +74,18 @@ static bool reads_aggregate(struct reader reader, struct text field)
     return reader.is_found;
 }
 
+static bool is_outside_result(const struct reader *reader, const struct expr *expr)
+{
+    if (expr->kind == EXPR_CALL) return expr->is_given && reader->first < reader->end && text_is(expr->name, "prev");
+    return expr->kind == EXPR_ACCESS && expr->operands.items[0]->resolved == RESOLVED_LOOKED_UP;
+}
+
 /* The member of a row or of a joined event can also be an item of the window. */
 static bool visit_aggregates(void *self, struct expr *expr)
 {
     struct reader *reader = self;
     if (reader->is_found || !charge(reader->search)) return false;
+    if (reader->is_current_only && is_outside_result(reader, expr)) return false;
     if (expr->kind == EXPR_CALL && expr->is_given && reader->first == reader->end)
         reader->is_found = reader->is_wanted(expr->index);
     if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_FIELD)
@@ -95,33 +103,62 @@ static bool covers_whole_window(uint32_t aggregate)
     return !aggregate_has(aggregate, AGG_PICKS | AGG_BOUND);
 }
 
-/* A test is an operand of `and`, `or` and `not`. Numbers those that read an aggregate, and returns true if any does. */
-static bool mark_tests(struct reader reader, struct expr *expr, bool is_negated)
+static bool reads_window(struct reader reader, struct expr *expr)
+{
+    expr_visit(expr, visit_aggregates, &reader);
+    return reader.is_found;
+}
+
+static uint32_t count_window_operands(struct reader reader, const struct expr *expr)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < expr->operands.count; i++) count += reads_window(reader, expr->operands.items[i]);
+    return count;
+}
+
+static bool is_zero(const struct expr *expr)
+{
+    return expr->kind == EXPR_LITERAL && expr->literal.kind == CONSTANT_INT && expr->literal.integer == 0;
+}
+
+/* True for a comparison with 0 or of two aggregates. Unlike a minimum, it does not depend on the window's length. */
+static bool is_proportion(struct reader reader, const struct expr *test)
+{
+    return test->kind == EXPR_CHAIN && test->operands.count == 2 &&
+           (is_zero(test->operands.items[0]) || is_zero(test->operands.items[1]) ||
+            count_window_operands(reader, test) == 2);
+}
+
+/* A test is an operand of `and`, `or` and `not`. Numbers those that read an aggregate, and returns true if any does.
+ * `is_guarded` is true if `when` also requires another such test, as in `n >= 5 and good == 0`. */
+static bool mark_tests(struct reader reader, struct expr *expr, bool is_negated, bool is_guarded)
 {
     enum opcode opcode = expr->kind == EXPR_CHAIN ? expr->links.items[0].opcode : expr->opcode;
     if (opcode == OP_AND || opcode == OP_OR || opcode == OP_NOT) {
         bool has_test = false;
+        is_guarded |= opcode == (is_negated ? OP_OR : OP_AND) && count_window_operands(reader, expr) > 1;
         for (uint32_t i = 0; i < expr->operands.count; i++)
-            has_test |= mark_tests(reader, expr->operands.items[i], is_negated != (opcode == OP_NOT));
+            has_test |= mark_tests(reader, expr->operands.items[i], is_negated != (opcode == OP_NOT), is_guarded);
         return has_test;
     }
     uint32_t *count = &reader.search->alarm->alarm.settings.window_tests_count;
-    expr_visit(expr, visit_aggregates, &reader);
-    if (reader.is_found && expr->window_test == 0 && *count < TESTS_MAX) {
+    if (!reads_window(reader, expr)) return false;
+    if (expr->window_test == 0 && *count < TESTS_MAX) {
         *count += 1;
         expr->window_test = (uint8_t)*count;
-        expr->is_negated_test = is_negated;
+        expr->withheld_truth = is_negated ? PROGRAM_FALSE : PROGRAM_TRUE;
+        if (is_guarded && is_proportion(reader, expr)) expr->withheld_truth = PROGRAM_UNKNOWN;
     }
-    return reader.is_found;
+    return true;
 }
 
 /* After an operator such as `changed`, the first window may supply the only result, so the alarm must judge it. The
  * search has a budget of its own, so that it cannot change which windows are connected. */
 static void connect_first_window(struct search search, struct path path, struct op *window)
 {
-    struct reader reader = {&search, 0, path.builders_count, false, covers_whole_window};
+    struct reader reader = {&search, 0, path.builders_count, .is_wanted = covers_whole_window, .is_current_only = true};
     if (!path.is_thinned && search.builders[path.builders_count - 1]->group == NULL)
-        window->window.marks_first_window |= mark_tests(reader, search.alarm->alarm.when, false);
+        window->window.marks_first_window |= mark_tests(reader, search.alarm->alarm.when, false, false);
 }
 
 /* ---- Keys ---- */
@@ -179,7 +216,7 @@ static bool has_same_key(struct search *search, struct path path, const struct s
     const struct expr *key = NULL;
     for (const struct op *op = stream->ops.items; op < window; op++)
         if (op_is(op, OP_ID_PARTITION_BY)) key = key_of(op);
-    struct reader reader = {search, path.key_builder, path.builders_count, false, NULL};
+    struct reader reader = {search, path.key_builder, path.builders_count, .is_wanted = NULL};
     return !path.has_key || components_in(reader, path.key, key) == all_components(key);
 }
 
@@ -253,14 +290,14 @@ static bool connect_window(struct search *search, struct path path, const struct
 {
     struct front *front = search->c->front;
     const struct op *aggregate = search->builders[path.builders_count - 1];
-    struct reader key = {search, path.key_builder, path.builders_count, false, is_pick};
+    struct reader key = {search, path.key_builder, path.builders_count, .is_wanted = is_pick};
     expr_visit(path.key, visit_aggregates, &key);
     window->window.holds_picks |= key.is_found && (window->window.keep > 0 || window->window.hold > 0);
     if (window->window.keep >= 2 * window->window.length) return false;
     if (aggregate->group != NULL) path.obstacle = "a `partition_by` after the window";
     if (path.obstacle == NULL && !has_same_key(search, path, stream, window)) path.obstacle = "another key";
     if (path.obstacle == NULL) return window->window.feeds_alarm = true;
-    struct reader reader = {search, 0, path.builders_count, false, is_total};
+    struct reader reader = {search, 0, path.builders_count, .is_wanted = is_total};
     expr_visit(search->alarm->alarm.when, visit_aggregates, &reader);
     expr_visit(search->alarm->alarm.clear, visit_aggregates, &reader);
     if (reader.is_found && window->window.hold < 2 * window->window.length)
