@@ -232,7 +232,7 @@ static char *read_start(const char *path)
         struct text text = text_trim(text_of(line + (text_starts_with(text_of(line), "\xef\xbb\xbf") ? 3 : 0)));
         if (text.length > 0 && !text_starts_with(text, "#") && !text_starts_with(text, "//")) break;
         const char *flag = text_starts_with(text, SIMULATE_FLAGS_PREFIX) ? strstr(line, " --start") : NULL;
-        if (flag != NULL && sscanf(flag, " --start%*[ =]%63s", start) == 1) break;
+        if (flag != NULL && sscanf(flag, " --start%*[ =\"']%63[^ \"'\t\r\n]", start) == 1) break;
     }
     (void)fclose(file);
     return start[0] == '\0' ? NULL : mem_strdup(start);
@@ -248,7 +248,7 @@ int simulate_with(int argc, char **argv, const struct simulate_context *context)
     option_rest_take(&rest, &options.program);
     option_rest_take(&rest, &options.events);
     bool is_deployed = options.since != NULL || (context == NULL && is_pipeline_name(options.program));
-    if (options.start == NULL && !is_deployed) options.start = read_start(options.events);
+    if (options.start == NULL && options.time == NULL && !is_deployed) options.start = read_start(options.events);
     options.has_reasons |= is_deployed && options.since == NULL;
     options.is_verbose |= options.has_reasons;
     if (options.end == NULL) options.end = mem_strdup(is_deployed && options.deliver == NULL ? "drop" : "run-out");
