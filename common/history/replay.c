@@ -122,11 +122,11 @@ static void finish_load(const struct history_replay *replay, uint32_t route, uin
             (void)pipeline_mark_loaded(replay->pipeline, i);
 }
 
-static void pause_load(const struct history_replay *replay, uint32_t route)
+static void pause_load(const struct history_replay *replay, uint32_t route, bool is_repeating)
 {
     for (uint32_t i = 0; i < pipeline_tables_count(replay->pipeline); i++)
         if (pipeline_table_reads(replay->pipeline, i, TABLES_LOADABLE, route))
-            (void)pipeline_mark_partial(replay->pipeline, i);
+            (void)pipeline_mark_partial(replay->pipeline, i, is_repeating);
 }
 
 static void apply_to_connection(struct history_replay *replay, const struct history_record *record)
@@ -151,7 +151,7 @@ static void apply_to_connection(struct history_replay *replay, const struct hist
     else if (record->kind == HISTORY_ROWS_END)
         finish_load(replay, route, record->number);
     else if (record->kind == HISTORY_ROWS_PAUSE)
-        pause_load(replay, route);
+        pause_load(replay, route, record->detail != 0);
     else if (record->kind == HISTORY_PARTITIONS)
         pipeline_report_partitions(replay->pipeline, route, (struct partition_report){record->payload, record->number},
                                    replay->now_ms);

@@ -30,7 +30,8 @@ enum history_record_kind {
     HISTORY_RESTART = 12,
     HISTORY_PARTITIONS = 13, /* `payload` and `number` are the fields of a struct partition_report. */
     HISTORY_ALARM_REMOVED = 14, /* `topic` is the name of the alarm's stream, and `payload` is its key as JSON. */
-    HISTORY_ROWS_PAUSE = 15, /* The connector's lookup tables are partial until HISTORY_ROWS_END. */
+    /* The connector's lookup tables are partial until HISTORY_ROWS_END. `detail` is 1 if their load is repeated. */
+    HISTORY_ROWS_PAUSE = 15,
     /* `payload` is the next part of an engine snapshot that replaces the state, and `detail` is an enum history_part.
      * An empty snapshot clears the state. These records are sent only on request, in place of HISTORY_TABLES. */
     HISTORY_STATE = 16,

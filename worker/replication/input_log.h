@@ -29,7 +29,8 @@ enum input_kind {
      * bytes are the wall-clock time that identifies the load. */
     INPUT_ROWS = 5,
     /* `position.offset` is the index of a lookup table that is now complete. If `subscription` is 1, it is only
-     * partial, and the channel may load more rows between later inputs. */
+     * partial, and the channel may load more rows between later inputs. 2 means the same for a load that has ended
+     * without rows and is being repeated. */
     INPUT_TABLE_LOADED = 6,
     /* The channel's outputs up to `number` are delivered. `payload` is connection.recovery_hint or empty, and
      * `position.offset` is connection.sink_state. */

@@ -16,6 +16,7 @@
 
 /* A cell with this key marks a table as loaded or partial. No row has an empty key. */
 #define LOADED_KEY ((struct key){.data = ""})
+enum { MARK_LOADED = 0, MARK_PARTIAL = 1, MARK_REPEATING = 2 }; /* That cell's row_origin.load_ms. */
 #define UNTIMED UINT64_MAX /* The row_version.event_number of a deletion, or of a row whose time is missing. */
 
 struct table {
@@ -92,13 +93,14 @@ static bool is_partial(const struct table *table)
 {
     if (table->lookup->kind != PROGRAM_TABLE_LOADED) return false;
     struct cell *mark = store_peek(&table->stage->store, LOADED_KEY);
-    return mark != NULL && origin_of(table, mark)->load_ms != 0;
+    return mark != NULL && origin_of(table, mark)->load_ms != MARK_LOADED;
 }
 
 bool lookup_is_complete(const struct stage *stage)
 {
-    return stage->op->lookup->kind != PROGRAM_TABLE_LOADED ||
-           (store_peek(lookup_rows(stage), LOADED_KEY) != NULL && !is_partial(stage->context));
+    if (stage->op->lookup->kind != PROGRAM_TABLE_LOADED) return true;
+    struct cell *mark = store_peek(lookup_rows(stage), LOADED_KEY);
+    return mark != NULL && origin_of(stage->context, mark)->load_ms != MARK_PARTIAL;
 }
 
 const struct cell *lookup_find_expected(struct pipeline *p, struct stage *stage, struct key partition)
@@ -843,23 +845,23 @@ bool pipeline_mark_loaded(struct pipeline *p, uint32_t table)
 {
     if (table >= p->tables.count || !is_in_scope(&p->tables.items[table], TABLES_LOADABLE)) return false;
     struct table *loaded = &p->tables.items[table];
-    origin_of(loaded, store_get_or_create(&loaded->stage->store, LOADED_KEY))->load_ms = 0;
+    origin_of(loaded, store_get_or_create(&loaded->stage->store, LOADED_KEY))->load_ms = MARK_LOADED;
     alarm_request_match(p);
     return true;
 }
 
-bool pipeline_mark_partial(struct pipeline *p, uint32_t table)
+bool pipeline_mark_partial(struct pipeline *p, uint32_t table, bool is_repeating)
 {
-    if (table < p->tables.count && is_partial(&p->tables.items[table])) return true;
+    bool was_partial = table < p->tables.count && is_partial(&p->tables.items[table]);
     if (!pipeline_mark_loaded(p, table)) return false;
     const struct table *partial = &p->tables.items[table];
     struct store *store = &partial->stage->store;
-    for (uint32_t i = 0; i < store->cells_used; i++)
+    for (uint32_t i = 0; !was_partial && i < store->cells_used; i++)
         for (uint32_t k = 0; store->cells[i] != NULL && k <= store->cells[i]->rows_count; k++) {
             struct row_origin *origin = &version_of(versions_get(store, store->cells[i], k))->origin;
             if (origin->load_ms < 0) origin->load_ms = 0;
         }
-    origin_of(partial, store_find(store, LOADED_KEY))->load_ms = 1;
+    origin_of(partial, store_find(store, LOADED_KEY))->load_ms = is_repeating ? MARK_REPEATING : MARK_PARTIAL;
     return true;
 }
 

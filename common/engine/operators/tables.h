@@ -40,8 +40,9 @@ bool pipeline_mark_stale(struct pipeline *pipeline, uint32_t route);
 /* Records in the state that the table is complete. Returns false if it is not a loadable table. */
 bool pipeline_mark_loaded(struct pipeline *pipeline, uint32_t table);
 /* Like pipeline_mark_loaded, but the load continues between inputs. Until the table is complete, the load neither
- * replaces nor deletes a row that an input writes after this call. */
-bool pipeline_mark_partial(struct pipeline *pipeline, uint32_t table);
+ * replaces nor deletes a row that an input writes after this call. `is_repeating` means that the load has ended
+ * without rows and is being repeated. Alarms with `expect` then treat the table as complete. */
+bool pipeline_mark_partial(struct pipeline *pipeline, uint32_t table, bool is_repeating);
 
 /* Fills the empty buffer *out with a copy of a snapshot that has only the loadable tables and the state of the
  * decoders. Returns false if the snapshot has neither, or is malformed. */

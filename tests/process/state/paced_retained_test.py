@@ -156,3 +156,24 @@ def test_a_load_without_rows_is_repeated_and_keeps_newer_values(tmp_path):
         wait_until(lambda: sum(name.endswith("-load") for name, _ in proxy.connects) == 2, 60, "the repetition")
         wait_until(lambda: look_up(site) == [2, None] + [1] * (ROWS - 2), what="the rows")
         assert site.placement("table")["health"] == "healthy"
+
+
+def test_an_alarm_drops_the_keys_that_an_empty_table_does_not_expect(tmp_path):
+    """Takes 18 s, because the load waits 16 s for a message."""
+
+    def alarm(expect):
+        return (
+            'stream Assets = Asset.from(mq, topic: "asset/+")\n'
+            f'stream Silent = E.from(mq, topic: "in").partition_by(id).alarm(absent: 1s{expect})'
+            '.to(mq, topic: "out/a", qos: 2, payload: [key, transition])'
+        )
+
+    with running(tmp_path) as site:
+        site.deploy(a=alarm(""))
+        send(site, "in", {"id": "old"})
+        site.expect("a", [["old", "raised"]])
+        site.add("a", alarm(", expect: Assets.id"))
+        wait_until(lambda: len(site.results["a"]) > 1, 60, "the end of the load")
+        send(site, "asset/new", {"id": "new"})
+        site.expect("a", [["old", "raised"], ["old", "removed"], ["new", "raised"]])
+        assert len(loads(site.cluster)) == 1

@@ -348,7 +348,8 @@ static void put_at_cursor(struct history_reader *r, const struct sources *source
         out.kind = record->kind == INPUT_EVENT ? HISTORY_EVENT : HISTORY_ALARM_REMOVED;
         put(r, out);
     } else if (record->kind == INPUT_TABLE_LOADED) {
-        put_for_channel(r, sources, record, (struct history_record){.kind = HISTORY_ROWS_PAUSE});
+        put_for_channel(r, sources, record,
+                        (struct history_record){HISTORY_ROWS_PAUSE, .detail = record->subscription == 2});
     } else {
         out.kind = record->kind == INPUT_ROWS ? HISTORY_ROWS : HISTORY_ROWS_END;
         out.detail = HISTORY_RETAINED;

@@ -45,8 +45,7 @@
 #define FREQUENT_MS 60000u /* The backoff grows if the next load ends within this time after it. */
 #define BACKOFF_MS_MIN 5000u
 #define BACKOFF_MS_MAX 640000u
-/* For a table that has rows from elsewhere. An alarm with `expect` cannot drop keys while its table is partial. */
-#define REPETITIONS_MAX 5u
+#define REPETITIONS_MAX 5u /* For a table that has rows from live messages or from an earlier load. */
 /* Added to SEEN_DELETIONS, so that a successor recognizes a repetition. No message has this topic. */
 #define REPETITION_MARK TEXT("#")
 #define SLICE_BYTES (128u << 10)
@@ -149,7 +148,7 @@ static const char *load_rows(struct runner *runner, const struct input_record *r
 static bool mark_table(const struct runner *runner, const struct input_record *record)
 {
     uint32_t table = (uint32_t)record->position.offset;
-    return record->subscription != 0 ? pipeline_mark_partial(runner->pipeline, table)
+    return record->subscription != 0 ? pipeline_mark_partial(runner->pipeline, table, record->subscription == 2)
                                      : pipeline_mark_loaded(runner->pipeline, table);
 }
 
@@ -373,18 +372,20 @@ static void finish_table(struct runner *runner, uint32_t index, bool should_log)
 {
     struct input_record mark = {.kind = INPUT_TABLE_LOADED, .position.offset = index, .number = engine_time_ms(runner)};
     const char *error = NULL;
-    bool was_loading = false, has_failed = false;
+    bool was_loading = false, has_failed = false, is_fetching = false;
     for (uint32_t i = 0; i < runner->channels_count; i++) {
         const struct table_load *load = &runner->channels[i]->data->load;
         if (!pipeline_table_reads(runner->pipeline, index, load->scope, i)) continue;
         if (load->phase > LOAD_TRAILING) return;
         was_loading |= load->phase == LOAD_IDLE;
         if (load->error != NULL) error = load->error;
-        if (load->fetch == NULL && load->phase == LOAD_IDLE && !lacks_rows(runner->channels[i], index)) {
+        bool has_ended = load->fetch == NULL && load->phase == LOAD_IDLE;
+        is_fetching |= !has_ended && load->repetitions == 0;
+        if (has_ended && !lacks_rows(runner->channels[i], index)) {
             has_failed |= load->error != NULL;
         } else {
             mark.channel = (uint16_t)i;
-            mark.subscription = 1;
+            mark.subscription = is_fetching ? 1 : 2; /* See INPUT_TABLE_LOADED. */
         }
     }
     if (!was_loading) return;
