@@ -160,6 +160,9 @@ def test_bad_join_files_change_nothing(grown, tmp_path):
     assert grown.start_joined(2).terminate() == 0
     assert "is for the address 127.0.0.3" in refusal((tmp_path / "m3.join").read_text())
 
+    ca, seconds = tmp_path / "site/.perun/cluster/ca.crt", 49 * 365 * 86400
+    subprocess.run(["openssl", "x509", "-in", ca, "-noout", "-checkend", str(seconds)], check=True)
+
     # A CA that cannot be read is never replaced.
     assert first.terminate() == 0
     (tmp_path / "site/.perun/cluster/ca.key").write_text("damaged")
