@@ -179,7 +179,8 @@ static bool set_bind(struct machine *identity, const struct run_machine_flags *f
                 identity->address);
 }
 
-/* A first machine that has lost its disk looks like a new site, unless another machine is running. */
+/* Reports an error and returns false if the coordinator's directory is missing. While the other machines are down, a
+ * first machine that has lost its disk cannot be told from a new site. */
 static bool has_site(const struct run_machine *m)
 {
     return access(m->data_dir, F_OK) == 0 || errno != ENOENT ||

@@ -148,7 +148,7 @@ void site_guard_init(struct site_guard *guard)
     guard->workdir.self = guard;
     (void)pthread_mutex_init(&guard->lock, NULL);
     add_state(guard);
-    guard->workdir.state_dir = guard->state.items[0]; /* The worker's folder. */
+    guard->workdir.state_dir = guard->state.items[0]; /* The worker's folder, which add_state lists first. */
     text_append_format(&log, "/proc/%d/fd/%d", (int)getpid(), STDERR_FILENO);
     site_guard_add(guard, log.data);
     if (guard->workdir.path != NULL) scan(guard);

@@ -45,8 +45,8 @@ struct journal {
     struct sync_task task; /* A write that syncs. */
     struct write_result written;
     uv_timer_t timer; /* The next tick, or the next retry after a write error. */
-    /* Backlogs can no longer use the disk, so snapshots contain them. The journal is then compacted sooner, so that it
-     * fits into the remaining space together with its successor. */
+    /* The disk is too full for queue files, so snapshots contain the backlogs. The journal is then compacted sooner, so
+     * that the old and the new file fit on the disk together. */
     bool is_disk_low;
     bool has_ticked; /* The next check of the size uses COMPACT_AT_TICK_BYTES. */
     uint64_t rewrite_ms; /* The duration of the last rewrite. */

@@ -267,7 +267,7 @@ struct fn_decl {
     /* Name of an event field or built-in that makes the function depend on the current event (see E041), or NULL. */
     const char *reads;
     bool reads_clock; /* The function calls now(), directly or through another function. */
-    bool reads_time_of_day; /* The function has such a call, directly or not. See check_is_time_of_day(). */
+    bool reads_time_of_day; /* The function makes a call that passes check_is_time_of_day(), directly or not. */
     LIST_OF(struct expr *) input_reads; /* The fields of the event that the body names, and its calls of functions. */
     LIST_OF(struct expr *) param_reads; /* The names in the body that refer to a parameter. */
     LIST_OF(struct fn_decl *) calls; /* The functions that this function calls, without duplicates. */

@@ -274,7 +274,8 @@ bool client_evict(struct mqtt_client *c);
 void client_finish(struct mqtt_client *c);
 void client_send_requests(struct mqtt_client *c); /* Buffers the subscription requests that need not wait. */
 void client_ping(struct mqtt_client *c); /* Buffers a PINGREQ without flushing. */
-uint64_t client_next_number(const struct mqtt_client *c); /* Of the first queued or future output. */
+/* Returns the number of the first queued output, or of the next one if none is queued. */
+uint64_t client_next_number(const struct mqtt_client *c);
 void client_release(void *self, uint16_t id); /* Buffers the PUBREL of an output. */
 void client_on_done(struct mqtt_client *c, uint64_t position);
 void client_arm_timer(

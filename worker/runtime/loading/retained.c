@@ -323,7 +323,7 @@ static void append_complete(struct text_builder *out, const struct source_sessio
     }
 }
 
-/* Returns the result of requesting_filters if an earlier filter had further topics. Otherwise returns NULL. */
+/* Returns requesting_filters() if they omit topics of a previous filter, and otherwise NULL. The caller frees it. */
 static char *narrowed_filters(const struct source_session *session)
 {
     char *filters = requesting_filters(session);

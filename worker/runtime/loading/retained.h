@@ -24,7 +24,7 @@ struct own_retained { /* The retained messages that a channel's own subscription
     enum subscribe_cause cause;
     struct topic_set topics; /* The topics of those that have arrived since the subscription. */
     uint32_t silent_ms;
-    bool may_repeat; /* The broker may also send the rest of those for a filter that this subscription replaces. */
+    bool may_repeat; /* The broker may still send the retained messages of a filter that this subscription replaces. */
     /* The seen topics are hashes, so those that an edit stops reading cannot be removed. `narrowed_to` lists the
      * filters after such an edit, one per line. The next subscription applies the seen topics only to these filters,
      * which it stores in `trusted`. Both are NULL otherwise. */

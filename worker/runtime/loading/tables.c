@@ -312,7 +312,8 @@ static void start_attempt(struct channel *channel, bool is_refresh)
     load->must_repeat = false;
     load->repetitions = 0;
     load->attempts++;
-    if (is_repetition(channel)) { /* Its deletions can be days old, and would hide rows from another table. */
+    /* The deletions that a repeated load has recorded can be days old, and would hide rows from this load. */
+    if (is_repetition(channel)) {
         seen_open(channel, SEEN_DELETIONS, NULL);
         mark_repetition(channel);
     }
