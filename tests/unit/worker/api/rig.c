@@ -50,6 +50,13 @@ void host_each(struct host *host, void (*fn)(void *arg, const struct host_view *
         fn(arg, &pipeline);
     }
 }
+void host_each_expiring_certificate(const struct host *host,
+                                    void (*fn)(void *arg, const char *connector, uint64_t expires_ms), void *arg)
+{
+    (void)host;
+    (void)fn;
+    (void)arg;
+}
 bool host_get(struct host *host, const char *pipeline_id, struct host_view *out)
 {
     struct rig_pipeline *pipeline = find(rig_of(host), pipeline_id);
