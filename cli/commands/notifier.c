@@ -5,7 +5,6 @@
 #include <signal.h>
 #include <unistd.h>
 
-#include "cli/local/supervisor.h"
 #include "cli/monitor/notices.h"
 #include "cli/ui/screen.h"
 #include "common/base/clock.h"
@@ -195,12 +194,11 @@ static void on_response(void *arg, const struct http_response *response)
     char status[32];
     snprintf(status, sizeof status, "HTTP status %u", response->status);
     if (!is_accepted && !receiver->is_failing)
-        supervisor_print("warning: a request to the URL of %s failed: %s; check the URL and its service",
-                         receiver->flag,
-                         response->status != 0            ? status
-                         : response->error_detail != NULL ? response->error_detail
-                                                          : err_text(response->error));
-    if (is_accepted && receiver->is_failing) supervisor_print("the URL of %s works again", receiver->flag);
+        screen_log("warning: a request to the URL of %s failed: %s; check the URL and its service", receiver->flag,
+                   response->status != 0            ? status
+                   : response->error_detail != NULL ? response->error_detail
+                                                    : err_text(response->error));
+    if (is_accepted && receiver->is_failing) screen_log("the URL of %s works again", receiver->flag);
     receiver->is_failing = !is_accepted;
     receiver->is_idle = true;
     if (receiver->notices != NULL) notices_end_delivery(receiver->notices, is_accepted, clock_monotonic_ms());

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <sys/ioctl.h>
 #include <termios.h>
+#include <time.h>
 #include <unistd.h>
 #include <wchar.h>
 
@@ -306,4 +307,15 @@ void screen_draw(struct text frame)
     drawn_columns = columns;
     screen_write_raw(text_builder_cstr(&out), stdout);
     fflush(stdout);
+}
+
+void screen_log(const char *format, ...)
+{
+    char now[16], message[4096];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(message, sizeof message, format, args);
+    va_end(args);
+    strftime(now, sizeof now, "%T", localtime_r(&(time_t){time(NULL)}, &(struct tm){0}));
+    fprintf(stderr, "%s %s\n", now, message);
 }

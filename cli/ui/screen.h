@@ -48,3 +48,6 @@ int screen_key(void);
 /* Draws the lines of `frame`, clipped to the terminal size. Only the differences from the previous frame are
  * written. */
 void screen_draw(struct text frame);
+
+/* Prints a line with the local time on standard error. */
+void screen_log(const char *format, ...) PRINTF_LIKE(1, 2);

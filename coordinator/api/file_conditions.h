@@ -1,5 +1,5 @@
 /* The health conditions of files. They are not replicated.
- * - `perun run` records those of its rules in a file (cli/local/file_record.h), which is read for each request.
+ * - `perun run` records those of its rules in a file (cli/site/file_record.h), which is read for each request.
  * - Each coordinator reports those of its key file and data directory (coordinator/node_conditions.c).
  *
  * A coordinator sends both kinds to the others, so that all of them report the same health. A difference between

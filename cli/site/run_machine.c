@@ -1,5 +1,5 @@
 /* Creates, checks and maintains the identity of a machine for `perun run`. */
-#include "cli/commands/run_machine.h"
+#include "cli/site/run_machine.h"
 
 #include <errno.h>
 #include <netdb.h>
@@ -11,9 +11,10 @@
 #include "cli/client/client.h"
 #include "cli/client/colocation.h"
 #include "cli/client/parts.h"
-#include "cli/local/certificates.h"
-#include "cli/local/join_file.h"
-#include "cli/local/supervisor.h"
+#include "cli/site/certificates.h"
+#include "cli/site/join_file.h"
+#include "cli/site/supervisor.h"
+#include "cli/ui/screen.h"
 #include "common/base/clock.h"
 #include "common/base/directory_watch.h"
 #include "common/base/file.h"
@@ -461,7 +462,7 @@ static void record_members(struct observer *o, uint32_t id, struct text_builder 
             option_list_add(&identity->peers, url);
     }
     if (machine_save(identity, o->machine->folder, &situation) == 0) describe_members(o, &situation);
-    if (!text_equal(text_builder_view(&situation), text_builder_view(printed))) supervisor_print("%s", situation.data);
+    if (!text_equal(text_builder_view(&situation), text_builder_view(printed))) screen_log("%s", situation.data);
     text_builder_clear(printed);
     text_append(printed, text_builder_view(&situation));
 }

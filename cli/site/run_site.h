@@ -2,14 +2,14 @@
 #pragma once
 
 #include "cli/commands/notifier.h"
-#include "cli/commands/run_machine.h"
+#include "cli/site/run_machine.h"
 #include "cli/core/commands.h"
-#include "cli/local/site_guard.h"
-#include "cli/local/supervisor.h"
+#include "cli/site/site_guard.h"
+#include "cli/site/supervisor.h"
 
 struct run_options {
 #define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)
-#include "cli/commands/run_options.def"
+#include "cli/site/run_options.def"
 #undef X
 };
 

@@ -4,10 +4,11 @@
 
 #include "cli/client/deployed.h"
 #include "cli/client/history.h"
-#include "cli/commands/reconcile.h"
-#include "cli/commands/run_site.h"
+#include "cli/site/reconcile.h"
+#include "cli/site/run_site.h"
 #include "cli/local/program_file.h"
-#include "cli/local/watch.h"
+#include "cli/site/watch.h"
+#include "cli/ui/screen.h"
 #include "common/base/clock.h"
 #include "common/base/file.h"
 #include "common/base/limits.h"
@@ -156,7 +157,7 @@ static _Noreturn void keep_applying(struct applier *a)
         uint64_t now_ms = clock_monotonic_ms();
         bool has_changed = a->watch.path != NULL && watch_has_changed(&a->watch, now_ms);
         if (has_changed && watches) {
-            supervisor_print("applying the changed files");
+            screen_log("applying the changed files");
             a->is_save = true;
             /* The flags confirm only the changes that were found at startup. */
             a->reconciler.apply.accepted = (struct confirmations){0};

@@ -7,7 +7,7 @@
 
 #include "cli/client/discovery.h"
 #include "cli/client/spec_file.h"
-#include "cli/commands/run_site.h"
+#include "cli/site/run_site.h"
 #include "cli/core/input.h"
 #include "cli/local/program_file.h"
 #include "common/base/clock.h"
@@ -25,7 +25,7 @@
 
 static const struct option option_rows[] = {
 #define X(field, names, kind, fallback, help) OPTION_ROW(struct run_options, field, names, kind, fallback, help)
-#include "cli/commands/run_options.def"
+#include "cli/site/run_options.def"
 #undef X
 };
 

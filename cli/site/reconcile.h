@@ -19,7 +19,7 @@ struct reconciliation {
     bool must_retry;
 };
 
-/* Compares the files with the cluster once, applies those that are due (cli/local/file_record.h), and updates the
+/* Compares the files with the cluster once, applies those that are due (cli/site/file_record.h), and updates the
  * record. `is_save` is true at startup and after a watched file has changed. Without `is_verbose`, only new outcomes
  * are printed. */
 struct reconciliation reconcile(struct reconciler *r, bool is_save, bool is_verbose);

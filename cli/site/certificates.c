@@ -1,5 +1,5 @@
 /* Creates certificates with OpenSSL. With valid arguments, its functions fail only for lack of memory. */
-#include "cli/local/certificates.h"
+#include "cli/site/certificates.h"
 
 #include <arpa/inet.h>
 #include <openssl/err.h>

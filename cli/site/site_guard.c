@@ -1,7 +1,7 @@
 /* A file is protected by its suffix, or because it or a directory above it is in a set that is rebuilt from the site's
  * files. The set holds inode numbers instead of paths, because a mount can give a directory a second path. Names are
  * compared without case, as some file systems do. */
-#include "cli/local/site_guard.h"
+#include "cli/site/site_guard.h"
 
 #include <ctype.h>
 #include <stdlib.h>
@@ -11,7 +11,7 @@
 
 #include "cli/client/spec_file.h"
 #include "cli/core/input.h"
-#include "cli/local/site_files.h"
+#include "cli/site/site_files.h"
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 

@@ -1,11 +1,11 @@
 /* Encodes and decodes join files. */
-#include "cli/local/join_file.h"
+#include "cli/site/join_file.h"
 
 #include <openssl/err.h>
 #include <openssl/pem.h>
 #include <openssl/sha.h>
 
-#include "cli/local/certificates.h"
+#include "cli/site/certificates.h"
 #include "common/base/bytes.h"
 
 #define LABEL "PERUN JOIN FILE" /* An incompatible format needs another label. */

@@ -37,7 +37,7 @@ struct file_facts {
     uint64_t content, deployed; /* As in struct file_entry. */
     bool is_deployed; /* The cluster has this content. */
     bool was_deployed; /* The cluster had this content in an unexamined version. */
-    bool is_save, watches; /* See cli/commands/reconcile.h. */
+    bool is_save, watches; /* See cli/site/reconcile.h. */
 };
 
 /* Returns the next state of a part that a file defines. */

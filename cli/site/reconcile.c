@@ -1,6 +1,6 @@
 /* One pass of `perun run` over its files: read them, compare them with the cluster, decide, apply and record. A pass
  * keeps nothing in memory, so it continues correctly after any failure or restart. */
-#include "cli/commands/reconcile.h"
+#include "cli/site/reconcile.h"
 
 #include <errno.h>
 #include <stdlib.h>
@@ -11,8 +11,8 @@
 #include "cli/client/rules.h"
 #include "cli/client/warnings.h"
 #include "cli/core/input.h"
-#include "cli/local/file_record.h"
-#include "cli/local/supervisor.h"
+#include "cli/site/file_record.h"
+#include "cli/ui/screen.h"
 #include "common/base/clock.h"
 #include "common/model/condition.h"
 #include "common/base/file.h"
@@ -52,10 +52,9 @@ static bool load_record(struct pass *pass)
     text_append_format(&aside, "%s.damaged", path);
     bool is_moved = rc == 0 && rename(path, aside.data) == 0;
     if (is_moved)
-        supervisor_print("warning: %s is damaged, and was renamed to %s", path, aside.data);
+        screen_log("warning: %s is damaged, and was renamed to %s", path, aside.data);
     else
-        supervisor_print("error: cannot read %s, so no file is applied: %s", path,
-                         rc != 0 ? why.data : strerror(errno));
+        screen_log("error: cannot read %s, so no file is applied: %s", path, rc != 0 ? why.data : strerror(errno));
     return is_moved;
 }
 
@@ -65,7 +64,7 @@ static bool save_record(struct pass *pass, const struct file_record *record)
     file_record_write(&text, record);
     if (text_equal(text_builder_view(&text), text_builder_view(&pass->stored))) return true;
     if (file_replace(pass->r->record_path, text_builder_view(&text)) != 0) {
-        supervisor_print("error: cannot write %s: %s", pass->r->record_path, strerror(errno));
+        screen_log("error: cannot write %s: %s", pass->r->record_path, strerror(errno));
         return false;
     }
     text_builder_clear(&pass->stored);
@@ -362,8 +361,8 @@ static void print_overrides(const struct pass *pass)
     MAP_EACH (e, &pass->after.entries) {
         const struct file_entry *entry = e->value;
         if (entry->state == FILE_OVERRIDDEN && entry->cause != NULL && warnings_is_new("%s", entry->cause))
-            supervisor_print("%s: %s; that change stays until you edit the file or run 'perun apply'", entry->file,
-                             entry->cause);
+            screen_log("%s: %s; that change stays until you edit the file or run 'perun apply'", entry->file,
+                       entry->cause);
     }
 }
 

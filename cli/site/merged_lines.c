@@ -1,5 +1,5 @@
 /* Merges the lines that differ only in their pipeline and its details. */
-#include "cli/local/merged_lines.h"
+#include "cli/site/merged_lines.h"
 
 #include "common/base/log.h"
 #include "common/base/map.h"

@@ -4,7 +4,7 @@
 
 #include <sys/types.h>
 
-#include "cli/local/merged_lines.h"
+#include "cli/site/merged_lines.h"
 #include "common/base/directory_watch.h"
 #include "common/base/text.h"
 
@@ -53,5 +53,3 @@ void supervisor_forward_reload(struct supervisor *supervisor, const struct child
 bool supervisor_keep_running(struct supervisor *supervisor, struct child *child);
 /* Sends SIGINT and waits for the exit. A second Ctrl-C kills the child. Returns true after a graceful exit. */
 bool supervisor_stop(struct supervisor *supervisor, struct child *child);
-/* Prints a line with the local time on standard error. */
-void supervisor_print(const char *format, ...) PRINTF_LIKE(1, 2);

@@ -1,5 +1,5 @@
 /* Starts, restarts and stops the child processes of `perun run`. */
-#include "cli/local/supervisor.h"
+#include "cli/site/supervisor.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -14,6 +14,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "cli/ui/screen.h"
 #include "common/base/clock.h"
 #include "common/base/file.h"
 #include "common/base/limits.h"
@@ -26,17 +27,6 @@
 #define RESTART_DOUBLINGS_MAX 7u
 
 /* ---- The condensed log ---- */
-
-void supervisor_print(const char *format, ...)
-{
-    char now[16], message[4096];
-    va_list args;
-    va_start(args, format);
-    vsnprintf(message, sizeof message, format, args);
-    va_end(args);
-    strftime(now, sizeof now, "%T", localtime_r(&(time_t){time(NULL)}, &(struct tm){0}));
-    fprintf(stderr, "%s %s\n", now, message);
-}
 
 static const char *find(struct text text, const char *part)
 {
@@ -144,14 +134,14 @@ static void print_or_merge(struct supervisor *supervisor, const char *prefix, co
 {
     OWNED(text_builder) line = {0};
     text_append_format(&line, "%s%s", prefix, message);
-    if (!merged_lines_add(&supervisor->merged, line.data, clock_monotonic_ms())) supervisor_print("%s", line.data);
+    if (!merged_lines_add(&supervisor->merged, line.data, clock_monotonic_ms())) screen_log("%s", line.data);
 }
 
 static void print_merged(struct supervisor *supervisor, uint64_t until_ms)
 {
     OWNED(text_builder) line = {0};
     for (; merged_lines_take(&supervisor->merged, until_ms, &line); text_builder_clear(&line))
-        supervisor_print("%s", line.data);
+        screen_log("%s", line.data);
 }
 
 /* A log line has the form `<time> <level> <node> <event> <message>`. Other lines are printed unchanged. */
@@ -165,10 +155,9 @@ static void print_log_line(struct supervisor *supervisor, struct text line)
     if (!is_log) {
         fprintf(stderr, "%.*s\n", TEXT_ARGS(line));
     } else if (text_is(event, "audit")) {
-        if (!store_audit_line(supervisor, line) || is_stderr_journal())
-            supervisor_print("audit: %.*s", TEXT_ARGS(message));
+        if (!store_audit_line(supervisor, line) || is_stderr_journal()) screen_log("audit: %.*s", TEXT_ARGS(message));
     } else if (text_is(event, "pipeline_print")) {
-        supervisor_print("%.*s", TEXT_ARGS(message));
+        screen_log("%.*s", TEXT_ARGS(message));
     } else {
         append_condensed(&condensed, message);
         const char *prefix = prefix_of(supervisor, level, event, text_builder_view(&condensed));
@@ -249,7 +238,7 @@ static void start_child(struct supervisor *supervisor, struct child *child)
     (void)fflush(NULL);
     child->pid = fork();
     if (child->pid == 0) run_child(supervisor, child, parent);
-    if (child->pid < 0) supervisor_print("error: cannot start the %s process: %s", child->name, strerror(errno));
+    if (child->pid < 0) screen_log("error: cannot start the %s process: %s", child->name, strerror(errno));
     if (child->starts++ == 0) {
         child->next = supervisor->children;
         supervisor->children = child;
@@ -325,11 +314,10 @@ bool supervisor_keep_running(struct supervisor *supervisor, struct child *child)
         if ((is_early || !supervisor->is_ready) && child->starts == 1 && !is_killed && child->status != 0) return false;
         child->early_exits = is_early ? child->early_exits + (child->early_exits < RESTART_DOUBLINGS_MAX) : 0;
         child->restart_at_ms = now_ms + (RESTART_MS << child->early_exits);
-        supervisor_print("warning: the %s %s %d; restarting it", child->name,
-                         is_killed ? "was killed by signal" : "exited with status",
-                         is_killed ? WTERMSIG(child->status) : WEXITSTATUS(child->status));
-        if (is_moved)
-            supervisor_print("error: the %s cannot restart until %s is moved back", child->name, child->state.path);
+        screen_log("warning: the %s %s %d; restarting it", child->name,
+                   is_killed ? "was killed by signal" : "exited with status",
+                   is_killed ? WTERMSIG(child->status) : WEXITSTATUS(child->status));
+        if (is_moved) screen_log("error: the %s cannot restart until %s is moved back", child->name, child->state.path);
     }
     if (child->pid == 0 && !is_moved && now_ms >= child->restart_at_ms) start_child(supervisor, child);
     return true;

@@ -1,5 +1,5 @@
 /* Examines the cluster's connectors and those that programs declare. */
-#include "cli/local/local_needs.h"
+#include "cli/site/local_needs.h"
 
 #include "cli/client/colocation.h"
 #include "cli/client/deployed.h"

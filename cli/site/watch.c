@@ -1,8 +1,8 @@
 /* Compares the versions of the programs, spec files, imports and data files under a path. */
-#include "cli/local/watch.h"
+#include "cli/site/watch.h"
 
 #include "cli/core/input.h"
-#include "cli/local/site_files.h"
+#include "cli/site/site_files.h"
 
 #define POLL_MS 300u
 

@@ -1,5 +1,5 @@
 /* Decides whether a file or the cluster wins, and converts the record to and from JSON. */
-#include "cli/local/file_record.h"
+#include "cli/site/file_record.h"
 
 #include "common/model/condition.h"
 

@@ -9,7 +9,7 @@
 #include <uv.h>
 
 #include "cli/client/discovery.h"
-#include "cli/commands/run_site.h"
+#include "cli/site/run_site.h"
 #include "cli/core/input.h"
 #include "common/base/clock.h"
 #include "common/base/mem.h"

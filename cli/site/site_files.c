@@ -1,5 +1,5 @@
 /* Walks a site's folder, and follows the references in its programs and spec files. */
-#include "cli/local/site_files.h"
+#include "cli/site/site_files.h"
 
 #include <fts.h>
 #include <stdlib.h>

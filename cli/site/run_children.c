@@ -2,7 +2,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "cli/commands/run_site.h"
+#include "cli/site/run_site.h"
 #include "common/base/mem.h"
 #include "common/net/api.h"
 #include "coordinator/node.h"
