@@ -1,4 +1,4 @@
-# Descriptions and schemas for the REST APIs. This file is an input to docs/generate, not an OpenAPI document.
+# Descriptions and schemas for the REST APIs. This file is an input to docs/tools/generate, not an OpenAPI document.
 # Methods, paths, roles and query parameter names come from the routes.def files. Error codes come from
 # common/net/api_errors.def.
 #

@@ -545,10 +545,10 @@ def check_pages():
 
 
 def check_generated_docs():
-    done = subprocess.run([sys.executable, ROOT / "docs/generate", "--check"], capture_output=True, text=True)
+    done = subprocess.run([sys.executable, ROOT / "docs/tools/generate", "--check"], capture_output=True, text=True)
     findings.extend(done.stdout.split("\n")[:-1])
     if done.returncode != 0 and not done.stdout:
-        find("docs/generate", 1, done.stderr.strip())
+        find("docs/tools/generate", 1, done.stderr.strip())
 
 
 def check_error_codes(texts):

@@ -1,4 +1,4 @@
-/* Serves the OpenAPI description, which docs/generate produces and the build embeds in the binary. */
+/* Serves the OpenAPI description, which docs/tools/generate produces and the build embeds in the binary. */
 #include "common/base/embed.h"
 #include "coordinator/api/handler.h"
 

@@ -7,7 +7,7 @@ import pathlib
 import re
 import sys
 
-ROOT = pathlib.Path(__file__).resolve().parents[1]
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 MARKER = re.compile(r"(?<=`examples/)([\w-]+)(?=`[.)])")
 FILES = {"vpl": "rule.vpl", "csv": "*.csv", "yaml": "connector.yaml", "events": "rule.evt", "output": "rule.out"}
 
