@@ -68,6 +68,8 @@ describe the expected behavior. To repeat a drill, run a command such as `tests/
 
 ## Summary
 
+These results are from {versions}.
+
 A level is rated **go** when all of its drills have passed with the full number of repetitions. Each level also
 depends on the levels before it.
 
@@ -85,9 +87,9 @@ Each failure links to its runbook, which explains the impact, the diagnosis and 
 RESULTS = """
 ## Kubernetes
 
-On 2026-12-31, the Helm chart ran through 16 drills on a real kubelet (Kubernetes 1.34), at commit ae168c49. A stateful
-rule received traffic throughout, and its results were compared with plain Python. No result was missing, duplicated or
-wrong, and no container restarted. These drills are not part of the test suite.
+On 2026-12-31, the Helm chart ran through 16 drills on a real kubelet (Kubernetes 1.34). That was at commit ae168c49,
+shortly before 0.4.0, and the survey does not repeat these drills. A stateful rule received traffic throughout, and its
+results were compared with plain Python. No result was missing, duplicated or wrong, and no container restarted.
 
 | Drills | Longest pause in the results |
 |---|---|
@@ -120,7 +122,7 @@ The test had these limits:
 - Load is the machine's load average at the end of the run. If it exceeds the number of cores, the durations mainly
   reflect the overloaded machine.
 
-| Drill | Result | Measurements | Repetitions | Date, machine and commit |
+| Drill | Result | Measurements | Repetitions | Date, machine and version |
 |---|---|---|---|---|
 """
 
@@ -159,7 +161,7 @@ def row(drill, about, report):
     return (
         f"| `{drill['id']}` {about['title']} | {verdict} | {measured(drill)} | {drill['n']} | "
         f"{report['at'][:10]}, {machine['cores']} cores, "
-        f"load {machine['load']}, {machine['commit']} |"
+        f"load {machine['load']}, {machine['version']} |"
     )
 
 
@@ -190,7 +192,8 @@ def result(ids, rows):
 
 
 def render(rows):
-    out = HEAD
+    versions = sorted({re.search(r"load \d+, ([^(|]+) ", line)[1] for line in rows.values()})
+    out = HEAD.format(versions=" and ".join(versions))
     for level, ids in LEVELS.items():
         passed, verdict = result(ids.split(), rows)
         out += f"| {level} | {passed} of {len(ids.split())} | {verdict} |\n"

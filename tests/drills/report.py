@@ -8,7 +8,7 @@ import subprocess
 import time
 
 from tests.drills.drill import quantile
-from tests.harness.process import ROOT
+from tests.harness.cluster import binary
 
 PARTS = ("detect", "decide", "assign", "resume")
 COLOURS = {"detect": "#c0504d", "decide": "#e0a030", "assign": "#4f81bd", "resume": "#6aa84f"}
@@ -18,24 +18,25 @@ STYLE = """body{font:14px/1.4 sans-serif;margin:2em;max-width:75em}table{border-
 border-bottom:1px solid #ccc}td.n{text-align:right}.PASS{color:#2a7a2a}.FAIL,.ERROR{color:#b00}.bar{display:inline-block;height:1em}pre{background:#f4f4f4;padding:.6em}"""
 
 
+def version():
+    """Return the version under test, as "perun VERSION (COMMIT)". The driver's container has only the commit."""
+    if not os.path.exists(binary()):
+        return f"commit {os.environ.get('PERUN_COMMIT') or 'unknown'}"
+    return subprocess.check_output([binary(), "--version"], text=True).strip()
+
+
 def machine():
     lines = pathlib.Path("/proc/cpuinfo").read_text(encoding="utf-8").split("\n")
     model = next(
         (line.split(":", 1)[1].strip() for line in lines if line.startswith("model name")), "unknown processor"
     )
     cores = sum(line.startswith("processor") for line in lines)
-    commit = (
-        os.environ.get("PERUN_COMMIT")
-        or subprocess.run(
-            ["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=False
-        ).stdout.strip()
-    )
     return {
         "cpu": model,
         "cores": cores,
         "kernel": platform.release(),
         "load": round(os.getloadavg()[0]),
-        "commit": commit or "unknown",
+        "version": version(),
         "profile": "defaults: raft heartbeat 30 ms, election 300 ms, pre-vote; ping 100 ms, 10 misses",
     }
 
