@@ -6,6 +6,6 @@ set -euo pipefail
 cd "$(dirname "$0")"
 .ci/install build
 [ -f build/release/build.ninja ] || cmake --preset release >/dev/null
-[ -x build/release/perun ] || echo "building; a minute or two"
+[ -x build/release/perun ] || echo "building; this takes a few minutes"
 cmake --build build/release --target perun -- -k 1 | tail -n 1
 exec /usr/bin/python3 tests/demo.py "$@"
