@@ -3,6 +3,7 @@
  *
  * Also marks the tests of the alarm that the first window of a key must not satisfy merely by being short. */
 #include <inttypes.h>
+#include <math.h>
 
 #include "common/base/clock.h"
 #include "common/vpl/check/check.h"
@@ -116,17 +117,25 @@ static uint32_t count_window_operands(struct reader reader, const struct expr *e
     return count;
 }
 
-static bool is_zero(const struct expr *expr)
+static bool is_zero(const struct checker *c, const struct expr *expr)
 {
-    return expr->kind == EXPR_LITERAL && expr->literal.kind == CONSTANT_INT && expr->literal.integer == 0;
+    struct constant value;
+    if (!check_constant(c, expr, &value)) return false;
+    if (value.kind == CONSTANT_FLOAT) return fpclassify(value.number) == FP_ZERO;
+    return (value.kind == CONSTANT_INT || value.kind == CONSTANT_DURATION) && value.integer == 0;
 }
 
-/* True for a comparison with 0 or of two aggregates. Unlike a minimum, it does not depend on the window's length. */
-static bool is_proportion(struct reader reader, const struct expr *test)
+/* True for a comparison with 0 or of two aggregates that equal operands satisfy. Unlike a minimum, such as
+ * `10 - n > 0`, it does not depend on the window's length. */
+static bool is_proportion(struct reader reader, const struct expr *test, bool is_negated)
 {
-    return test->kind == EXPR_CHAIN && test->operands.count == 2 &&
-           (is_zero(test->operands.items[0]) || is_zero(test->operands.items[1]) ||
-            count_window_operands(reader, test) == 2);
+    if (test->kind != EXPR_CHAIN || test->operands.count != 2) return false;
+    const struct checker *c = reader.search->c;
+    enum opcode opcode = test->links.items[0].opcode;
+    bool is_true_if_equal = opcode == OP_EQUAL || opcode == OP_LESS_EQUAL || opcode == OP_GREATER_EQUAL;
+    if (is_true_if_equal == is_negated) return false;
+    return is_zero(c, test->operands.items[0]) || is_zero(c, test->operands.items[1]) ||
+           count_window_operands(reader, test) == 2;
 }
 
 /* A test is an operand of `and`, `or` and `not`. Numbers those that read an aggregate, and returns true if any does.
@@ -147,7 +156,7 @@ static bool mark_tests(struct reader reader, struct expr *expr, bool is_negated,
         *count += 1;
         expr->window_test = (uint8_t)*count;
         expr->withheld_truth = is_negated ? PROGRAM_FALSE : PROGRAM_TRUE;
-        if (is_guarded && is_proportion(reader, expr)) expr->withheld_truth = PROGRAM_UNKNOWN;
+        if (is_guarded && is_proportion(reader, expr, is_negated)) expr->withheld_truth = PROGRAM_UNKNOWN;
     }
     return true;
 }
