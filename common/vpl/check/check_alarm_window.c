@@ -7,6 +7,7 @@
 
 #include "common/base/clock.h"
 #include "common/vpl/check/check.h"
+#include "common/vpl/check/check_upstream.h"
 
 /* These limits bound the compile time and the stack. A search that reaches one of them finds nothing. Its result
  * changes the outputs, so it does not share the budget of check_upstream.h with other alarms. */
@@ -29,6 +30,8 @@ struct path { /* The operators between the alarm and the current position. */
     uint32_t key_builder; /* The index of the first builder upstream of that key. */
     const char *obstacle; /* A stateful operator on the path, or NULL. */
     bool is_thinned; /* A stateful operator on the path can drop, delay or combine the results. */
+    struct expr *filter; /* The condition of the filter that is furthest upstream, or NULL. */
+    uint32_t filter_builder; /* The index of the first builder upstream of that filter. */
 };
 struct reader { /* An expression whose fields come from the builders in [first, end). */
     struct search *search;
@@ -139,7 +142,7 @@ static bool is_proportion(struct reader reader, const struct expr *test, bool is
 }
 
 /* A test is an operand of `and`, `or` and `not`. Numbers those that read an aggregate, and returns true if any does.
- * `is_guarded` is true if `when` also requires another such test, as in `n >= 5 and good == 0`. */
+ * `is_guarded` is true if `when` or a filter also requires another such test, as in `n >= 5 and good == 0`. */
 static bool mark_tests(struct reader reader, struct expr *expr, bool is_negated, bool is_guarded)
 {
     enum opcode opcode = expr->kind == EXPR_CHAIN ? expr->links.items[0].opcode : expr->opcode;
@@ -166,8 +169,11 @@ static bool mark_tests(struct reader reader, struct expr *expr, bool is_negated,
 static void connect_first_window(struct search search, struct path path, struct op *window)
 {
     struct reader reader = {&search, 0, path.builders_count, .is_wanted = covers_whole_window, .is_current_only = true};
-    if (!path.is_thinned && search.builders[path.builders_count - 1]->group == NULL)
-        window->window.marks_first_window |= mark_tests(reader, search.alarm->alarm.when, false, false);
+    struct reader filter = reader;
+    if (path.is_thinned || search.builders[path.builders_count - 1]->group != NULL) return;
+    filter.first = path.filter_builder;
+    bool is_guarded = reads_window(filter, path.filter);
+    window->window.marks_first_window |= mark_tests(reader, search.alarm->alarm.when, false, is_guarded);
 }
 
 /* ---- Keys ---- */
@@ -362,9 +368,15 @@ static bool walk_upstream(struct search *search, struct path path, struct stream
         struct op *op = &stream->ops.items[--at], *window = op;
         if (op->configures_source) continue;
         if (op_is(op, OP_ID_PROCESS) || op_is(op, OP_ID_ALARM) || !charge(search)) return false;
-        if (op_is(op, OP_ID_PARTITION_BY) && !path.has_key)
-            path = (struct path){path.builders_count, true,          key_of(op),
-                                 path.builders_count, path.obstacle, path.is_thinned};
+        if (op_is(op, OP_ID_PARTITION_BY) && !path.has_key) {
+            path.has_key = true;
+            path.key = key_of(op);
+            path.key_builder = path.builders_count;
+        }
+        if (upstream_filter(op) != NULL) {
+            path.filter = upstream_filter(op);
+            path.filter_builder = path.builders_count;
+        }
         if (op_is(op, OP_ID_LOOKUP))
             (void)walk_step(search, (struct path){path.builders_count, .obstacle = "a table", .is_thinned = true},
                             &op->step);
