@@ -175,7 +175,7 @@ void request_add_common_headers(struct request *req);
 void request_audit(struct request *req, unsigned status, struct text body);
 /* Responds with 429 and returns false if an operator key has used up its allowance of audit lines. */
 bool request_audit_admit(struct request *req);
-/* Call before a worker connects with settings that are not stored. The audit log then has their addresses. If the
+/* Call before a connector is stored, or a worker tries it. The audit log then has the connector's addresses. If the
  * request has too many addresses, or fails request_audit_admit, responds with an error and returns false. */
 bool request_audit_destinations(struct request *req, const struct connector_def *connector);
 

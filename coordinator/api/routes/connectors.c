@@ -156,6 +156,13 @@ static bool read_connector(struct request *req, const struct connector *stored, 
     return rc == 0;
 }
 
+/* Returns false after an error response. */
+static bool audit_addresses(struct request *req, const struct connector_spec *spec)
+{
+    struct connector_def connector = connector_spec_def(spec, &req->arena);
+    return request_audit_destinations(req, &connector);
+}
+
 static struct command *put_command(const struct request *req, const struct connector_spec *spec, bool may_exist)
 {
     struct command *command = request_command(req, COMMAND_CONNECTOR_PUT);
@@ -225,7 +232,7 @@ void api_connector_create(struct request *req)
         fail_exists(req, spec.name);
     } else if (req->is_dry_run) {
         respond_connector(req, 200, &spec);
-    } else {
+    } else if (audit_addresses(req, &spec)) {
         req->state = request_copy(req, spec.name);
         struct command *command = put_command(req, &spec, false);
         request_claim(req, command, spec.name);
@@ -381,6 +388,7 @@ void api_connector_put(struct request *req)
         respond_updated(req, roll, &spec);
         return;
     }
+    if (!audit_addresses(req, &spec)) return;
     struct command *command = put_command(req, &spec, true);
     if (skips_check || check_connector_edit(req, &spec, command))
         request_propose(req, command, on_replaced);
@@ -516,8 +524,7 @@ static void try_on_worker(struct request *req, const struct connector_spec *spec
                      "Connectors are tried from a worker, but none is ready; start a worker");
         return;
     }
-    struct connector_def connector = connector_spec_def(spec, &req->arena);
-    if (sample == NULL && !request_audit_destinations(req, &connector)) return;
+    if (sample == NULL && !audit_addresses(req, spec)) return;
     const struct connector *stored = control_connector(backend_control(req->backend), spec->name);
     struct attempt *attempt = request_state(req, sizeof *attempt);
     attempt->worker_id = request_copy(req, worker->id);

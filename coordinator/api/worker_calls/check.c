@@ -299,32 +299,23 @@ static bool starts_calls(const struct draft *draft)
     return draft->batches.count > 0 && draft->req->checks == NULL;
 }
 
-static bool is_same_connector(const struct connector_def *a, const struct connector_def *b)
+/* Records the addresses that may be new to a pipeline. These include every declaration of a changed program, because
+ * the stored version may not have used it. Returns false after an error response. */
+static bool audit_connectors(struct draft *draft, const struct group *group, struct program_view next)
 {
-    bool is_same = strcmp(a->type, b->type) == 0 && a->params_count == b->params_count;
-    for (uint32_t i = 0; is_same && i < a->params_count; i++)
-        is_same =
-            strcmp(a->params[i].name, b->params[i].name) == 0 && strcmp(a->params[i].value, b->params[i].value) == 0;
-    return is_same;
-}
-
-/* Records the addresses of the connectors that `next` declares, unless its stored version has the same declarations.
- * Returns false after an error response. */
-static bool audit_declarations(struct request *req, const struct group *group, const struct spec_pipeline *next)
-{
-    OWNED(arena) arena = {0};
-    const struct spec_pipeline *stored = spec_pipeline_find(group->spec, text_of(next->name));
-    if (strstr(next->source, "connector") == NULL || (stored != NULL && strcmp(stored->source, next->source) == 0))
-        return true;
-    uint32_t before_count, after_count;
-    const struct connector_def *before =
-        vpl_declared_connectors(text_of(stored == NULL ? "" : stored->source), &arena, &before_count);
-    const struct connector_def *after = vpl_declared_connectors(text_of(next->source), &arena, &after_count);
-    for (uint32_t i = 0; i < after_count; i++) {
-        bool is_stored = false;
-        for (uint32_t k = 0; k < before_count; k++) is_stored |= is_same_connector(&before[k], &after[i]);
-        if (!is_stored && !request_audit_destinations(req, &after[i])) return false;
-    }
+    const struct instance *sibling = find_sibling(group, next.pipeline->name);
+    const char *source = next.pipeline->source;
+    if (sibling != NULL && program_views_equal(stored_program(sibling), next)) return true;
+    struct run_assignment edited = push_program(draft->control, next, &draft->arena);
+    for (uint32_t i = 0; sibling != NULL && i < edited.connectors_count; i++)
+        if (!program_view_uses(stored_program(sibling), edited.connectors[i].name) &&
+            !request_audit_destinations(draft->req, &edited.connectors[i]))
+            return false;
+    if (strstr(source, "connector") == NULL) return true;
+    uint32_t count;
+    const struct connector_def *declared = vpl_declared_connectors(text_of(source), &draft->arena, &count);
+    for (uint32_t i = 0; i < count; i++)
+        if (!request_audit_destinations(draft->req, &declared[i])) return false;
     return true;
 }
 
@@ -403,7 +394,7 @@ bool check_group_edit(struct request *req, const struct group *group, const stru
         placements += spec_pipeline_instances(&spec->pipelines.items[i]);
     }
     for (uint32_t i = 0; starts_calls(&draft) && i < spec->pipelines.count; i++)
-        if (!audit_declarations(req, group, &spec->pipelines.items[i])) return false;
+        if (!audit_connectors(&draft, group, program_view_in(spec, connectors, i))) return false;
     return conclude(&draft, command, &put->checked, &put->checked_hash);
 }
 
@@ -425,7 +416,5 @@ bool check_connector_edit(struct request *req, const struct connector_spec *spec
         add_to_batch(&draft, checkers.primary, &edit);
         add_to_batch(&draft, checkers.target, &edit);
     }
-    struct connector_def connector = connector_spec_def(spec, &draft.arena);
-    if (starts_calls(&draft) && !request_audit_destinations(req, &connector)) return false;
     return conclude(&draft, command, &command->connector_put.checked, &command->connector_put.checked_hash);
 }

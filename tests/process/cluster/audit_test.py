@@ -294,6 +294,14 @@ def test_the_addresses_of_tests_and_refused_edits_are_logged_without_secrets(tmp
         edit = {"name": "mq", "connector_type": "mqtt", "params": params}
         expected += [("PUT", "connectors/mq", edit, 422, [address])] * 12
         expected.append(("PUT", "pipelines/g/p", inline(f"mqtt://u:s3cret@{address}"), 422, [f"mqtt://{address}"]))
+        # An address is also new if its connector was stored or declared earlier, but not used.
+        expected.append(("POST", "connectors", {**edit, "name": "idle"}, 201, [address]))
+        expected.append(("PUT", "connectors/idle", {**edit, "name": "idle", "description": "d"}, 200, [address]))
+        stream = 'stream S = E.from(mq, topic: "in").to({}, topic: "out")\n'
+        declared = f'connector m = mqtt(url: "mqtt://{address}")\n{stream}'
+        cluster.deploy("h", {"p": declared.format("mq")})
+        expected += [("PUT", "pipelines/h/p", {"source": stream.format("idle")}, 422, [address])] * 2
+        expected += [("PUT", "pipelines/h/p", {"source": declared.format("m")}, 422, [f"mqtt://{address}"])] * 2
         for n, (method, path, body, status, _) in enumerate(expected):
             assert send(node, OPERATOR, method, path, body, headers={"x-request-id": f"r{n}"}) == status, body
         stop(node)
