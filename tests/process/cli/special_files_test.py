@@ -198,6 +198,17 @@ def test_encrypted_key_is_refused_without_a_prompt(cluster, tmp_path, kind):
         assert "key_file: cannot read the file: it is encrypted" in try_stored(cluster, connector(kind, **params))
 
 
+@pytest.mark.parametrize("kind", ["http", "nats", "postgres"])
+def test_encrypted_certificate_causes_no_prompt(cluster, tmp_path, kind):
+    params = certificates(tmp_path)
+    # OpenSSL ignores the rest of a line after a NUL byte.
+    header = f"-----BEGIN CERTIFICATE-----\0PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,{'0' * 32}"
+    (tmp_path / "client.crt").write_text(f"{header}\n\n{'A' * 64}\n-----END CERTIFICATE-----\n")
+    with tls_offer(kind) as address:
+        assert "cert_file" in try_stored(cluster, connector(kind, **address, **params))
+    assert not any("pass phrase" in line for line in cluster.workers[0].process.lines)
+
+
 def test_certificate_file_may_contain_an_unused_encrypted_key(cluster, tmp_path):
     params = certificates(tmp_path)
     for layout in [], ["-traditional"]:

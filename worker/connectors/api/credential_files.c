@@ -1,6 +1,8 @@
 /* Checks the content of credential files, and keeps their copies in memory files. */
 #include "worker/connectors/api/credential_files.h"
 
+#include <openssl/ui.h>
+#include <pthread.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 
@@ -21,27 +23,27 @@ static void erase(struct text_builder *content)
     text_builder_free(content);
 }
 
-/* True if a PEM block other than a private key is encrypted, as its Proc-Type header shows. */
-static bool has_encrypted_certificate(struct text content)
+static int refuse_prompt(UI *ui UNUSED)
 {
-    bool is_in_key = false;
-    for (struct text line; content.length > 0;) {
-        (void)text_cut(content, '\n', &line, &content);
-        if (contains(line, "-----BEGIN")) is_in_key = text_ends_with(text_trim(line), "PRIVATE KEY-----");
-        if (!is_in_key && contains(line, "Proc-Type:")) return true;
-    }
-    return false;
+    return 0;
 }
 
-/* OpenSSL would wait for the passphrase on the worker's terminal. A certificate file may also contain an encrypted key,
- * if that is not the key in use. */
+/* The client libraries share OpenSSL, which would wait on the worker's terminal for the passphrase of any PEM block. */
+static void disable_prompts(void)
+{
+    UI_METHOD *method = UI_create_method("perun");
+    INVARIANT(method != NULL);
+    (void)UI_method_set_opener(method, refuse_prompt);
+    UI_set_default_method(method);
+}
+
+/* Gives a clearer error than the libraries. A certificate file may contain an encrypted key that is not in use. */
 static int refuse_passphrase(const struct connector_params *params, const char *name, struct text content,
                              struct text_builder *why)
 {
     bool is_key = strcmp(name, connector_param(params, "key_file", NULL) != NULL ? "key_file" : "cert_file") == 0;
-    bool is_encrypted = is_key ? contains(content, "BEGIN ENCRYPTED PRIVATE KEY") || contains(content, "Proc-Type:")
-                               : has_encrypted_certificate(content);
-    if (!is_encrypted) return 0;
+    bool is_encrypted = contains(content, "BEGIN ENCRYPTED PRIVATE KEY") || contains(content, "Proc-Type:");
+    if (!is_key || !is_encrypted) return 0;
     text_append_cstr(why, "it is encrypted; remove the passphrase with `openssl pkey`");
     return ERR_INVALID;
 }
@@ -108,7 +110,9 @@ static int copy_file(struct memory_file *copy, const struct connector_params *pa
 int credential_files_load(struct credential_files *files, const struct connector_params *params,
                           struct text_builder *why)
 {
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
     int first_rc = 0;
+    (void)pthread_once(&once, disable_prompts);
     for (const struct connector_param *param = params->items; param < params->items + params->count; param++) {
         if (!connector_param_is_file(text_of(param->name))) continue;
         OWNED(text_builder) cause = {0};
