@@ -28,7 +28,7 @@ struct doctor {
     bool is_monitoring; /* See doctor_monitor. */
     bool is_exposed; /* The API is reachable from other hosts. */
     struct client *client;
-    struct map findings; /* Maps problem and cause to an owned struct finding. */
+    struct map findings; /* Maps level, problem and cause to an owned struct finding. */
     struct client_response conditions;
     struct map skipped; /* Set of messages that describe the checks that could not run. */
     struct map unexamined; /* Set of the nodes whose disk, certificate and clock are unknown, such as "worker w1". */
@@ -39,7 +39,7 @@ struct doctor {
 /* Runs the checks, and fills *out, which must be zeroed. Returns an exit code, and prints an error if no check could
  * run. The caller frees *out in either case. */
 int doctor_examine(struct doctor *out, struct client *client);
-/* Like doctor_examine, for repeated checks. It prints nothing, and omits the checks that involve pipelines or brokers.
+/* Like doctor_examine, for repeated checks. It prints nothing, and skips pauses, blind keys, topics and brokers.
  * A check that cannot run becomes a critical finding. Returns false if findings may be missing or out of date, apart
  * from those of the unexamined nodes. */
 bool doctor_monitor(struct doctor *out, struct client *client);

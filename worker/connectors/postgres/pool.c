@@ -21,14 +21,14 @@
 #define CHECK_MS_PER_JOB 250u /* Limits the rate of checks, so that many idle sinks keep neither side busy. */
 #define IDLE_MARGIN_MS 5000u /* A connection outlasts the check interval, so that idle sinks keep one. */
 #define REFUSAL_MS 5000u /* After a failed connection attempt, jobs use the existing connections for this time. */
-#define RENEWAL_MS 60000u /* A connection outlasts errors in the schema for this time. */
+#define RENEWAL_MS 60000u /* A schema error replaces only a connection that is at least this old. */
 #define CLOSE_MS 1000u /* An idle backend exits within this time. */
 #define RESPONSIVE_MS 1000u
 #define LOCK_TIMEOUT_MS 20u
 #define WAITER_LOCK_TIMEOUT_MS 400u /* A row lock can take two such waits. */
 #define WAITER_MS 10000u /* A job remains a waiter for this time after a conflict. */
 #define RETRY_MS_MAX 2000u
-#define SCHEMA_ERRORS "42 3F"
+#define SCHEMA_ERRORS "42 3F" /* The SQLSTATE classes of a missing table, column, privilege or schema. */
 
 static const struct {
     uint32_t slots, waiters;

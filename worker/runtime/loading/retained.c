@@ -7,7 +7,8 @@
  * follow the inputs that have arrived so far.
  *
  * Any other pipeline receives them through its own subscription, and requests them again if its connection ends.
- * The broker also repeats them for a filter that replaces another, so `complete` outlasts the set of topics. */
+ * The broker also repeats them for a filter that replaces another, so seen_topics.complete is kept after the
+ * set of topics is closed. */
 #include "worker/runtime/loading/retained.h"
 
 #include <inttypes.h>
