@@ -180,7 +180,12 @@ def test_pipe_that_appears_during_a_connection_attempt_is_not_opened(cluster, tm
 
     kind, client = ("mqtt", {"client": "paho"}) if kind == "paho" else (kind, {})
     with tls_offer(kind, replace_files) as address:
-        assert try_stored(cluster, connector(kind, **address, **client, **params))
+        spec = connector(kind, **address, **client, **params)
+        if client:  # A connector test always uses the native client.
+            with deployed(cluster, spec) as wait_error:
+                wait_error("it is a pipe")
+        else:
+            assert try_stored(cluster, spec)
     assert accepted.is_set()
     for path in params.values():
         with pytest.raises(OSError) as failure:
