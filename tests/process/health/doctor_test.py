@@ -258,6 +258,8 @@ def test_open_api_is_reported_and_the_advertised_address_is_not_needed():
         code, found, skipped = wait_for(cluster.peer_urls, "open_api", "no_worker")
         assert code == 1 and found["open_api"]["cause"] == "http://coordinator.invalid:9100"
         assert skipped == []
+        # A new process with the id of a lost worker would reset the state of its pipelines.
+        assert "--worker-id NEW_ID " in found["no_worker"]["fix"]
 
 
 def test_expiring_certificate_is_reported(folder):  # noqa: F811
