@@ -13,6 +13,7 @@
 #define FORGET_MS 3600000u /* A finding that returns sooner is not new. */
 #define SUBJECTS_SHOWN 5u
 #define DETAIL_BYTES_MAX 500u /* For a sender, a list of subjects, a cause or a fix. */
+#define PARAGRAPH_BYTES 800u /* A paragraph of this length gets no further causes. */
 #define TRAILER_BYTES 100u
 
 /* The parts of a message. Later ones are the first to be cut. */
@@ -188,6 +189,23 @@ static void append_detail(struct text_builder *out, const char *prefix, const ch
         text_append_format(out, "%s%.*s%s", prefix, TEXT_ARGS(shown), detail[shown.length] == '\0' ? "" : "...");
 }
 
+/* `causes` maps each distinct cause of a paragraph to its first finding. */
+static void append_causes(struct text_builder *paragraph, const struct map *causes)
+{
+    const char *previous_fix = "";
+    MAP_EACH (entry, causes) {
+        const struct notice *notice = entry->value;
+        if (notice->cause[0] != '\0') {
+            text_append_cstr(paragraph, "\nCause");
+            append_detail(paragraph, " for ", causes->count == 1 ? "" : notice->subject);
+            append_detail(paragraph, ": ", notice->cause);
+        }
+        if (strcmp(notice->fix, previous_fix) != 0) append_detail(paragraph, "\nFix: ", notice->fix);
+        previous_fix = notice->fix;
+        if (paragraph->length >= PARAGRAPH_BYTES) return;
+    }
+}
+
 /* Describes all findings that have the section and the problem of `first`, and returns their number. */
 static size_t append_paragraph(struct text_builder *out, const struct notices *n, const struct notice *first)
 {
@@ -197,25 +215,19 @@ static size_t append_paragraph(struct text_builder *out, const struct notices *n
                                                  [STILL_CRITICAL] = "Still critical",
                                                  [STILL_WARNING] = "Still a warning"};
     OWNED(text_builder) subjects = {0};
+    OWNED(map) causes = {0};
     size_t count = 0;
-    bool is_one_cause = true;
     MAP_EACH (entry, &n->items) {
-        const struct notice *notice = entry->value;
+        struct notice *notice = entry->value;
         if (notice->section != first->section || strcmp(notice->problem, first->problem) != 0) continue;
-        is_one_cause &= strcmp(notice->cause, first->cause) == 0;
+        if (map_get_cstr(&causes, notice->cause) == NULL) map_put_cstr(&causes, notice->cause, notice);
         if (count++ < SUBJECTS_SHOWN) append_detail(&subjects, subjects.length == 0 ? "" : ", ", notice->subject);
     }
     if (count > SUBJECTS_SHOWN) text_append_format(&subjects, " and %zu more", count - SUBJECTS_SHOWN);
     text_append_format(out, "\n\n%s", labels[first->section]);
     append_detail(out, ": ", text_builder_cstr(&subjects));
     append_detail(out, ": ", first->problem);
-    if (first->section == ENDED) return count;
-    if (first->cause[0] != '\0') {
-        text_append_cstr(out, "\nCause");
-        append_detail(out, " for ", is_one_cause ? "" : first->subject);
-        append_detail(out, ": ", first->cause);
-    }
-    append_detail(out, "\nFix: ", first->fix);
+    if (first->section != ENDED) append_causes(out, &causes);
     return count;
 }
 

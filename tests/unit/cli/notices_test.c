@@ -257,17 +257,19 @@ TEST(a_finding_that_appears_during_a_delivery_is_not_taken_as_sent)
     }
 }
 
-TEST(a_cause_names_its_subject_if_the_others_have_another)
+TEST(findings_of_one_kind_keep_their_own_causes_and_fixes)
 {
+    static const struct observation found[] = {{"down", "a", NOTICE_FAULT, true, "down", "refused", "start it", 0},
+                                               {"down", "b", NOTICE_FAULT, true, "down", "refused", "start it", 0},
+                                               {"down", "c", NOTICE_FAULT, true, "down", "timeout", "start it", 0},
+                                               {"down", "d", NOTICE_FAULT, true, "down", "denied", "sign in", 0}};
     OWNED(notices) notices = {0};
     OWNED(text_builder) message = {0};
-    notices_observe(&notices, &(struct observation){"down", "a", NOTICE_FAULT, true, "down", "refused", "", 0},
-                    START_MS);
-    notices_observe(&notices, &(struct observation){"down", "b", NOTICE_FAULT, true, "down", "timeout", "", 0},
-                    START_MS);
+    for (size_t i = 0; i < ARRAY_COUNT(found); i++) notices_observe(&notices, &found[i], START_MS);
     notices_end_check(&notices, true, &(struct map){0}, START_MS);
     notices_begin_delivery(&notices, "m", &message);
-    CHECK_STR(message.data, "m is failing\n\nCritical: a, b: down\nCause for a: refused");
+    CHECK_STR(message.data, "m is failing\n\nCritical: a, b, c, d: down\nCause for a: refused\nFix: start it\n"
+                            "Cause for c: timeout\nCause for d: denied\nFix: sign in");
 }
 
 TEST(a_long_message_is_cut_between_findings_and_keeps_the_critical_ones)
@@ -279,6 +281,7 @@ TEST(a_long_message_is_cut_between_findings_and_keeps_the_critical_ones)
         char kind[16], subject[16];
         snprintf(kind, sizeof kind, "kind%d", i / 100);
         snprintf(subject, sizeof subject, "p%d", i % 100);
+        text_append_char(&detail, '.'); /* Each finding has its own cause. */
         notices_observe(&notices,
                         &(struct observation){kind, subject, NOTICE_FAULT, i >= 900, kind, detail.data, detail.data, 0},
                         START_MS);
