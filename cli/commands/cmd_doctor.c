@@ -126,11 +126,13 @@ static int execute(struct client *client, char *const *arguments UNUSED)
     struct doctor_command *command = container_of(client->options, struct doctor_command, options);
     OWNED(doctor) d = {0};
     OWNED(notifier_urls) urls = {0};
-    if (!notifier_urls_read(&urls, "doctor", url_to_use(command, "--notify", command->notify),
-                            url_to_use(command, "--heartbeat", command->heartbeat), NULL))
-        return EXIT_USAGE;
+    const char *notify = url_to_use(command, "--notify", command->notify);
+    const char *heartbeat = url_to_use(command, "--heartbeat", command->heartbeat);
+    if (!notifier_urls_read(&urls, "doctor", notify, heartbeat, NULL)) return EXIT_USAGE;
     if (command->watches && !notifier_is_on(&urls))
         return command_usage("doctor", "--watch needs --notify URL or --heartbeat URL");
+    if ((notify != NULL || heartbeat != NULL) && !notifier_is_on(&urls))
+        fprintf(stderr, "No test request is sent, because the URL is empty.\n");
     if (command->watches) {
         fprintf(stderr, "Watching %s. Press Ctrl-C to stop.\n", client->options->servers.items[0]);
         notifier_watch(client, &urls, client->options->servers.items[0]);

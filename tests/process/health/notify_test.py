@@ -180,6 +180,7 @@ def test_a_test_message_hides_restricted_details_from_an_admin_key(tmp_path, bro
                 client = ["--server", site.url, "--api-key", KEYS["admin"]]
                 return perun(None, "doctor", *client, *argv, variables=receiver.env | variables)
 
+            assert "the URL is empty" in doctor("--notify", "").stderr
             assert doctor().returncode == 0 and receiver.requests == []
             assert doctor("--notify", f"file:{tmp_path}/url", "--heartbeat", "env:PERUN_HEARTBEAT").returncode == 0
             assert [text.split(") ")[1] for text in receiver.messages()] == ["is healthy"]
