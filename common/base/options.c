@@ -238,7 +238,8 @@ static int parse_flag(const struct option *table, size_t count, void *target, co
     const struct option *option =
         (is_long && name.length > 1) || (!is_long && name.length == 1) ? find(table, count, name) : NULL;
     if (option == NULL) {
-        text_append_format(why, "unknown flag '%.*s'", TEXT_ARGS(argument));
+        /* The value is omitted, because it can be a secret. */
+        text_append_format(why, "unknown flag '%s%.*s'", is_long ? "--" : "-", TEXT_ARGS(name));
         append_nearest_flag(table, count, name, "--", why);
         text_append_cstr(why, "; --help lists the flags");
         return ERR_INVALID;

@@ -76,6 +76,7 @@ TEST(option_errors_name_the_option_and_suggest_a_fix)
         const char *a, *b, *why;
     } cases[] = {
         {"--prot", "1", "unknown flag '--prot' (did you mean `--port`?); --help lists the flags"},
+        {"--prot=secret", NULL, "unknown flag '--prot' (did you mean `--port`?); --help lists the flags"},
         {"--port", "x", "--port takes a whole number, not 'x'"},
         {"--port=-1", NULL, "--port takes a whole number, not '-1'"},
         {"--raft=maybe", NULL, "--raft takes true or false, not 'maybe'"},
