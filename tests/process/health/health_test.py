@@ -174,6 +174,13 @@ class Rule(contextlib.ExitStack):
         lines = [line for worker in self.cluster.workers for line in worker.process.lines]
         return [line for line in lines if text in line and f"{self.name}/p" in line]
 
+    def outlast_delays(self):
+        """Waits for longer than any condition takes to appear."""
+        with Rule(self.cluster, f"{self.name}_clock") as clock:
+            for source in FROM + TO, FROM.replace("/in", "/other") + TO:
+                clock.deploy(source)
+                clock.expect("no_input")
+
     def assert_never_unhealthy(self):
         assert self.has_logged(" condition_raised ") == []
         assert self.placement()["health"] == "healthy"
@@ -195,10 +202,7 @@ def paused(rule):
     rule.deploy(TIMED)
     assert rule.cluster.api().post(f"{rule.path}/pause").status == 200
     rule.publish(*[{"ts": 1700000000000}] * 50)
-    with Rule(rule.cluster, "clock") as clock:  # Waits for longer than any condition takes to appear.
-        for source in FROM + TO, FROM.replace("/in", "/other") + TO:
-            clock.deploy(source)
-            clock.expect("no_input")
+    rule.outlast_delays()
     rule.assert_never_unhealthy()
 
 
@@ -209,12 +213,21 @@ def invalid(rule):
     rule.expect("inputs_rejected", "malformed_json on topic invalid/in", 3)
     rule.expect("no_input")  # It takes as long to appear as unusable inputs.
     rule.assert_never_unhealthy()
-    rule.publish(*["{"] * 7)
-    rule.expect("inputs_unusable")
+    rule.expect("inputs_unusable", meanwhile=lambda: rule.publish(*["{"] * 7))
     assert rule.cluster.api().post(f"{rule.path}/acknowledge?type=inputs_unusable").status == 400
     assert rule.cluster.api().post(f"{rule.path}/acknowledge?pipeline=other").status == 404
     rule.publish({})
     rule.expect_cleared("inputs_rejected", "inputs_unusable")
+
+
+@scenario
+def burst_of_wills(rule):
+    """Devices that report only changes lose power together, and the broker publishes their wills."""
+    rule.deploy(FROM + TO)
+    rule.publish(*["offline"] * 12)
+    rule.expect("inputs_rejected", count=12)
+    rule.outlast_delays()
+    rule.assert_never_unhealthy()
 
 
 @scenario

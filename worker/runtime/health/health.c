@@ -41,6 +41,7 @@
 #define LIMITING_SYNC_MS 10u /* A faster sync is not named as the reason for a full window. */
 #define FULL_WINDOW_MS (CHECK_MS / 2) /* Per check. */
 #define INVALID_STREAK 10u
+#define INVALID_PAUSE_MS 5000u /* A burst of invalid inputs has ended after this time without one. */
 #define IGNORED_TYPE_CHECKS (600000u / CHECK_MS) /* How long a dropped event type is reported. */
 #define FIELD_HISTORY_CHECKS (60000u / CHECK_MS) /* Checks with inputs between reports, if the digest stays equal. */
 #define WATERMARK_INPUT_CHECKS 3u /* A single out-of-order event does not indicate a stalled watermark. */
@@ -514,15 +515,20 @@ static void hand_over_field_history(struct runner *runner)
     field_watch_save(runner->pipeline, &successor->handoff.field_history);
 }
 
-/* An input of another event type is valid, because the expected type may just be rare. */
+/* An input of another event type is valid, because the expected type may just be rare. A short burst of invalid inputs
+ * counts only while it lasts, because a quiet source may not receive a valid input for days. */
 static void check_usable(struct runner *runner, const struct pipeline_counters *now)
 {
     struct health *health = &runner->data->health;
     const struct pipeline_counters *last = &health->counters;
     uint64_t invalid = now->events_rejected + now->events_failed - last->events_rejected - last->events_failed;
     bool is_usable = now->events_in - last->events_in > invalid;
+    health->invalid_age_ms = health->invalid_streak == 0 ? 0 : health->invalid_age_ms + CHECK_MS;
     health->invalid_streak = is_usable ? 0 : health->invalid_streak + invalid;
-    if (health->invalid_streak >= INVALID_STREAK)
+    if (invalid > 0) health->invalid_span_ms = health->invalid_age_ms;
+    bool is_past_burst = health->invalid_age_ms >= health->invalid_span_ms + INVALID_PAUSE_MS &&
+                         condition_is_minor(CONDITION_INPUTS_REJECTED, INVALID_STREAK, health->invalid_span_ms, NULL);
+    if (health->invalid_streak >= INVALID_STREAK && !is_past_burst)
         condition_observe(runner, CONDITION_INPUTS_UNUSABLE, NULL, "the inputs are invalid or exceed a limit");
 }
 

@@ -53,6 +53,7 @@ struct health {
     int64_t watermark_ms; /* As of its last move. */
     uint64_t watermark_age_ms, watermark_step_ms; /* The time since that move, and between the last two moves. */
     uint64_t invalid_streak; /* Inputs since the last usable one. */
+    uint64_t invalid_age_ms, invalid_span_ms; /* The time from the first of those inputs until now, and to the last. */
     uint32_t reconnect_checks; /* Counts down to 0 once all sources are connected. */
     bool has_backlogs; /* The last REPORT_BACKLOGS was not empty. */
     bool has_volatile_input; /* The runner has received an input that its source would not redeliver. */
