@@ -6,7 +6,7 @@ import pytest
 
 from tests.harness.broker_emulator import Emulator, Rules
 from tests.harness.process import wait_until
-from tests.process.state.sharing_test import running
+from tests.process.state.sharing_test import lose_sessions, running
 from tests.process.state.tables_test import loads
 
 ROWS, BATCH = 30, 10
@@ -177,3 +177,19 @@ def test_an_alarm_drops_the_keys_that_an_empty_table_does_not_expect(tmp_path):
         send(site, "asset/new", {"id": "new"})
         site.expect("a", [["old", "raised"], ["old", "removed"], ["new", "raised"]])
         assert len(loads(site.cluster)) == 1
+
+
+def test_a_successor_deletes_missing_rows_although_another_table_is_empty(tmp_path):
+    """Takes 40 s, because each of the two loads waits 16 s for further messages."""
+    program = 'stream Empty = Note.from(paced, topic: "note/+")\n' + TABLE
+    with paced_site(tmp_path) as (site, proxy):
+        proxy.rules = Rules()
+        site.deploy(table=program.replace(".lookup(", ".lookup(Empty, tank).lookup("))
+        wait_until(lambda: sum(name.endswith("-load") for name, _ in proxy.connects) == 2, 60, "the repetition")
+        site.do("pause", "table")
+        lose_sessions(site)
+        wait_until(lambda: "inputs_lost" in str(site.placement("table")["conditions"]), 60, "the new session")
+        send(site, "limit/0", {"tank": 0, "high": 1}, retain=True)
+        site.fail_over("table")
+        site.do("resume", "table")
+        wait_until(lambda: look_up(site)[:2] == [1, None], 60, "the deletion", every=1)

@@ -185,12 +185,19 @@ static void append_record(const struct channel *channel, enum input_kind kind, u
                                                       .number = time_ms});
 }
 
+static bool is_repetition(const struct channel *channel)
+{
+    return topic_set_has(&channel->data->seen[SEEN_DELETIONS].topics, REPETITION_MARK);
+}
+
 /* Records a pending reload in the state, so that it survives a takeover. Returns true if the state has changed. */
 static bool mark_stale(const struct channel *channel)
 {
     if (channel->data->load.scope != TABLES_LOADABLE || !pipeline_mark_stale(channel->runner->pipeline, channel->index))
         return false;
     append_record(channel, INPUT_TABLES_STALE, engine_time_ms(channel->runner));
+    /* A successor must not treat the reload as a repetition, which deletes no rows. */
+    if (is_repetition(channel)) (void)seen_close(channel, SEEN_DELETIONS);
     return true;
 }
 
@@ -219,11 +226,6 @@ static bool apply_rows(const struct channel *channel)
     if (load->staging == STAGED_NONE) bytes_buffer_free(&load->records);
     load->applied_bytes = 0;
     return true;
-}
-
-static bool is_repetition(const struct channel *channel)
-{
-    return topic_set_has(&channel->data->seen[SEEN_DELETIONS].topics, REPETITION_MARK);
 }
 
 static void mark_repetition(const struct channel *channel)
