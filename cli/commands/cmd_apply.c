@@ -427,7 +427,8 @@ static int apply_separately(struct client *client, struct spec_item *item)
     int result = rules_compare(client, item);
     if (result != EXIT_OK) return result;
     PARTS_EACH (part, &item->parts) {
-        if (part_is_included(part) && part->is_deployed && part->rule == NULL) part->status = PART_STORED;
+        bool is_current = part->is_deployed && part->rule == NULL && !part->has_zones;
+        if (part_is_included(part) && is_current) part->status = PART_STORED;
         part->is_postponed = true;
         has_changes |= part->status == PART_PENDING;
     }

@@ -386,6 +386,13 @@ def test_a_start_refreshes_the_time_zones_of_the_files_that_are_in_effect(tmp_pa
         assert [
             condition["file"] for condition in site.api.get("conditions").json["conditions"] if "file" in condition
         ] == ["site/edited.vpl"]
+        site.api.post("pipeline-groups/site/pause?wait=9&pipeline=total", {}).require_success()
+    # This edit is refused, so the files of its group are applied one by one.
+    (plant.site / "total.vpl").write_text(TOTAL.replace('"in"', '"other"'))
+    shutil.copy("/usr/share/zoneinfo/Asia/Seoul", tmp_path / "Plant")
+    with site:
+        site.wait_line("the edit drops topics")
+        assert results() == [(3, "KST"), (3, "KST"), (3, "CEST")]
 
 
 def test_a_file_that_is_reverted_after_a_crash_during_its_save_is_applied(tmp_path, plant):
