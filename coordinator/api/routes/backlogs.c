@@ -86,7 +86,7 @@ static bool check_table(struct request *req, const struct instance *instance, co
 static bool check_topics(struct request *req, const struct instance *instance, struct text filter)
 {
     OWNED(text_builder) backlog = {0};
-    const char *fix = "Let it catch up";
+    const char *fix = instance_error(instance) == NULL ? "Let it catch up" : "Fix its error and let it catch up";
     if (!instance->has_run && !instance_host(instance)->has_run) return true;
     if (instance_must_pause(instance)) {
         bool is_requested = instance_is_pause_requested(instance);
@@ -98,7 +98,7 @@ static bool check_topics(struct request *req, const struct instance *instance, s
     if (backlog.length > 0)
         request_fail(req, 409, "confirmation_required",
                      "Pipeline '%s/%s' %s, and the edit drops topics of \"%.*s\", whose queued inputs would be lost. "
-                     "%s" DISCARD_FIX,
+                     "Those of the topics that it still reads are kept. %s" DISCARD_FIX,
                      instance->group->name, instance->name, backlog.data, TEXT_ARGS(filter), fix);
     return backlog.length == 0;
 }

@@ -338,6 +338,19 @@ def test_an_edit_drops_the_topics_of_a_paused_rule_only_with_consent(site, neigh
     site.expect("a", sums(range(6)))
 
 
+def test_undoing_a_refused_wider_filter_keeps_the_queued_inputs(site):
+    indirect(site, StrictProxy).forbidden = {"in/#"}
+    narrow = rule("a", source="far")
+    site.deploy(a=narrow, b=rule("b", source="far"))
+    site.put("a", rule("a", "in/#", source="far"), "wait=0&skip_check=true").require_success()
+    wait_until(lambda: 'topic filter "in/#"' in str(site.placement("a")["error"]), what="the refusal")
+    site.publish(5)
+    wait_until(lambda: b'"records":5,' in site.api.get("metrics").body, what="the backlog")
+    assert "topics that it still reads are kept" in site.put("a", narrow).json["error"]
+    site.put("a", narrow, "wait=9&discard_backlog=true").require_success()
+    site.check("a", "b")
+
+
 def test_a_connector_drops_the_default_topic_of_a_paused_rule_only_with_consent(site, tmp_path):
     site.cluster.add_mqtt_connector("plant", topic="in/x")
     site.deploy(a=rule("a", source="plant").replace(', topic: "in/x"', ""))
