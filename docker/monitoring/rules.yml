@@ -16,7 +16,7 @@ groups:
         for: 5s
         labels: { severity: critical }
         annotations:
-          summary: "The cluster has no leader. Pipelines keep running, but deployments and failover are unavailable."
+          summary: "The cluster has no leader, so deployments and failover are unavailable."
           runbook: docs/operations/runbooks.md#perunnoleader
       - alert: PerunCoordinatorDown
         expr: up{job="coordinators"} == 0
