@@ -84,8 +84,12 @@ const OPERATIONS = {
     await send('POST', `/pipelines/${segments(group, pipeline)}/migrate`, { target_worker_id: $('#target').value });
   },
   async pause(group, pipeline) {
+    const name = nameOf(group, pipeline),
+      effect = html`<p class="why">This pauses ${pipeline ? 'only this pipeline' : plural(countPipelines(group), 'pipeline')}.
+        A paused pipeline keeps its state, but computes no results and neither raises nor clears alarms. Messages wait
+        until you resume it, within the limits of its buffer or broker.</p>`;
+    if (!(await confirm(`Pause ${name}?`, effect, 'Pause'))) return;
     const { status, placements, notes = [] } = await post('pause', group, pipeline),
-      name = nameOf(group, pipeline),
       isPending = pipeline
         ? placements.some(p => p.pause_pending && baseOf(p.pipeline_name) === pipeline)
         : status === 'deploying',

@@ -124,6 +124,12 @@ def test_first_rule_from_an_empty_cluster_to_its_deletion(site, page, publish):
     wait_until(lambda: page.run(DRAWN_SERIES) == 2, 60, "both series to be drawn")
 
     page.click("[data-operation=pause]")
+    page.wait_text("This pauses 1 pipeline", "dialog[open]")
+    page.review("pause")
+    page.click("#stay")
+    page.click("[data-operation=pause]")
+    assert [url for url in page.requests if url.endswith("/first-rule/pause")] == []
+    page.click("#sure")
     page.wait_text("paused", ".state")
     page.wait_text("buffer", "#toast")
     page.review("paused")
@@ -454,6 +460,8 @@ def test_a_new_rule_joins_the_group_that_reads_its_topics_and_is_deleted_alone(s
         return [p["pipeline_name"] for p in site.api().get("pipeline-groups/g").json["placements"] if p["paused"]]
 
     page.click("[data-operation=pause]")
+    page.wait_text("This pauses only this pipeline", "dialog[open]")
+    page.click("#sure")
     page.wait_text("Paused g/power", "#toast")
     assert paused() == ["power"]
     page.click("[data-operation=resume]")

@@ -799,6 +799,7 @@ def test_viewer_sees_outcomes_without_payloads_and_a_revoked_key_is_reported(pag
             page.click(f".tabs [href$={tab}]")
             page.wait_text("operator", selector)
         page.click("[data-operation=pause]")
+        page.click("#sure")
         page.wait_text("Could not pause filters", "#toast")
         page.run("location.hash = '#/deploy/filters/p0'")
         page.wait_text("no problems", "#check")
