@@ -55,6 +55,7 @@ export const SERIES_OPTIONS = { connectSeparatedPoints: true, yRangePad: 14 };
 // - `hasDots`: true to draw a dot for each value.
 // - `markers`: optional objects { time, kind }, drawn as vertical lines. `kind` is "raise" or "clear".
 // - `states`: optional names of the values 0, 1, 2 and so on, for a series of strings or booleans.
+// - `format`: optional function that formats the values of the legend.
 // - `axisWidth`: optional width of the value axis, in pixels.
 export function chart(root, label, options) {
   render(root, html`<ul class="series"></ul><div class="plot" role="img" aria-label="${label}"><div></div></div>`);
@@ -68,8 +69,8 @@ export function chart(root, label, options) {
 
   const drawLegend = () => {
     const valueOf = i => data.rows.findLast(row => row[i] !== null && row[0] <= (pointerMs ?? Infinity))?.[i];
-    const entry = (s, i) =>
-      html`<li><i class="series-${s.color}"></i><span>${s.name}</span><b>${data.states?.[valueOf(i + 1)] ?? number(valueOf(i + 1))}</b></li>`;
+    const format = data.format ?? (value => data.states?.[value] ?? number(value));
+    const entry = (s, i) => html`<li><i class="series-${s.color}"></i><span>${s.name}</span><b>${format(valueOf(i + 1))}</b></li>`;
     const markerEntry = ([kind, { label }]) =>
       data.markers?.some(m => m.kind === kind) ? html`<li class="marker-${kind}"><em>${label}</em></li>` : '';
     render(

@@ -122,9 +122,9 @@ function firstSteps(s) {
 }
 
 // ---- Counters ----
-const figures = s => html`
-  <div><dt>In</dt><dd>${rate(s.inRate)}<small>/s</small></dd><dd>events received</dd></div>
-  <div><dt>Out</dt><dd>${rate(s.outRate)}<small>/s</small></dd><dd>results produced</dd></div>
+const figures = (s, rates) => html`
+  <div><dt>In</dt><dd>${rate(rates.inRate)}<small>/s</small></dd><dd>events received</dd></div>
+  <div><dt>Out</dt><dd>${rate(rates.outRate)}<small>/s</small></dd><dd>results produced</dd></div>
   <div><dt>Duplicates</dt><dd>${count(s.duplicates)}</dd>
     <dd>redelivered inputs since the pipelines started (upper bound)</dd></div>
   <div><dt>Rejected</dt><dd>${count(s.rejected)}</dd><dd>undecodable inputs since the pipelines started</dd></div>`;
@@ -264,11 +264,12 @@ export function mount(root) {
       <section id="now"></section></div><aside id="side"></aside></div>`,
   );
   const drawBoard = board($('#board'));
-  let alarms = null;
+  let alarms = null,
+    rates = {};
   const write = () => {
     const list = activities(state.events);
     render($('#top'), top(state, alarms));
-    render($('.figures'), figures(state));
+    render($('.figures'), figures(state, rates));
     $('#traffic').hidden = !state.pipelines.length;
     $('#workers').hidden = !state.workers.length || (isOneMachine() && !state.pipelines.length);
     $('#hw').textContent = isOneMachine() ? 'Pipelines' : 'Workers';
@@ -319,8 +320,11 @@ export function mount(root) {
   if (state.pipelines.length > TILES_AT_ONCE) mustDraw = true;
   else draw();
   next();
-  const stop = watch(update),
-    stopRates = mountRates($('#rates'), '/rates', () => state);
+  const stop = watch(update);
+  const stopRates = mountRates($('#rates'), '/rates', () => state, latest => {
+    rates = latest;
+    render($('.figures'), figures(state, rates));
+  });
   const stopAlarms = mountNewestAlarms($('#newest'), headline => {
     alarms = headline;
     render($('#top'), top(state, alarms));

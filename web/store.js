@@ -3,6 +3,8 @@
 import { get, followEvents, addCoordinators } from './api.js';
 import { ago, compareNames, now } from './dom.js';
 
+const RATE_WINDOW_S = 5; // Equals one step of the coordinator's rate history.
+
 export const state = {
   ready: false,
   downSince: 0,
@@ -21,6 +23,8 @@ export const state = {
   connections: null, // Maps connector names to their connection status. Null until the first counters arrive.
   rejected: 0,
   duplicates: 0,
+  samples: 0, // Consecutive updates of the counters. The total rates are null until these span RATE_WINDOW_S.
+  sampledMs: 0,
   inRate: null,
   outRate: null,
   errorRate: null,
@@ -192,6 +196,7 @@ export function describeLastMessage({ at, isExact }) {
 // Merges the changed counters, which arrive every second, and recomputes rates, totals and connector health.
 function updateCounters({ pipelines }) {
   const sampledMs = performance.now(),
+    samples = sampledMs - state.sampledMs < RATE_WINDOW_S * 1000 ? state.samples + 1 : 1,
     downWorkers = new Set(state.workers.filter(isWorkerDown).map(w => w.id)),
     sum = { inRate: 0, outRate: 0, errorRate: 0, rejected: 0, duplicates: 0 },
     connections = new Map();
@@ -200,11 +205,11 @@ function updateCounters({ pipelines }) {
     const m = rows.get(p.path),
       old = counters.get(p.path);
     if (!m) continue;
-    // Rates are averaged over the last 5 s. A new instance counts from 0, so the earlier samples are discarded.
-    const isSame = old && m.events_in >= old.in && m.worker_id === old.worker,
+    // Discard the earlier samples after an interruption of the stream, and for a new instance, which counts from 0.
+    const isSame = samples > 1 && old && m.events_in >= old.in && m.worker_id === old.worker,
       seen = isSame ? old.seen : [];
     seen.push([sampledMs, m.events_in, m.events_out, m.errors + m.rejected]);
-    if (seen.length > 6) seen.shift();
+    if (seen.length > RATE_WINDOW_S + 1) seen.shift();
     const span = (sampledMs - seen[0][0]) / 1000,
       per = (i, before) => (span ? Math.max(0, seen.at(-1)[i] - seen[0][i]) / span : before);
     const lastMessageOf = h => ({ at: m.at - h.seconds_since_last_message * 1000, isExact: h.has_live_message });
@@ -244,8 +249,8 @@ function updateCounters({ pipelines }) {
       connections.set(h.connector_name, all);
     }
   }
-  if (!state.connections) sum.inRate = sum.outRate = sum.errorRate = null; // A rate needs two samples.
-  Object.assign(state, { ...sum, connections });
+  if (samples <= RATE_WINDOW_S) sum.inRate = sum.outRate = sum.errorRate = null;
+  Object.assign(state, { ...sum, connections, samples, sampledMs });
   changed();
 }
 

@@ -408,9 +408,30 @@ def test_graph_chains_pipelines_and_rates_are_shown_from_before_the_page_opened(
     try:
         page.open(f"{site.coordinators[0].url}/ui/?reload#/p/g/first")
         page.wait_text("Out\n0\nErrors\n0", "#rates .series")
-        assert float(page.text("#rates .series b")) in site.api().get("pipelines/g/first/rates").json["in"]
+        history = site.api().get("pipelines/g/first/rates").json["in"]
+        assert page.text("#rates .series b") in page.run(f"import('./dom.js').then(dom => {history}.map(dom.rate))")
     finally:
         page("Network.setBlockedURLs", urls=[])
+
+
+@pytest.mark.parametrize("screen, figures", [("", ".figures dt + dd"), ("p/g/p", ".facts b")])
+def test_rates_equal_the_end_of_the_chart(site, page, publish, screen, figures):
+    deploy(site, p='stream S = R.from(mq, topic: "raw").where(id > 1).to(mq, topic: "out")')
+    page.run(f"location.hash = '#/{screen}'")
+    read = f"""new Promise(requestAnimationFrame).then(() => ['{figures}', '#rates .series b'].map(selector =>
+        [...document.querySelectorAll(selector)].slice(0, 2).map(e => e.firstChild.data)))"""
+    seen = set()
+
+    def has_changed_often():
+        for n in range(3 + len(seen)):
+            publish("raw", {"id": n})
+        shown, legend = page.run(read)
+        if shown and legend and shown[0] != "–":
+            assert shown == legend
+            seen.add(shown[0])
+        return len(seen) > 3
+
+    wait_until(has_changed_often, 120, "four different rates", every=0.2)
 
 
 def test_guide_rules_come_from_the_examples_and_run_on_their_events(site, page):
