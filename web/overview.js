@@ -6,6 +6,7 @@ import { mountNewestAlarms } from './alarms.js';
 import { board } from './board.js';
 import { conditionList } from './conditions.js';
 import { mountRates } from './rates.js';
+import { countInSync } from './standbys.js';
 
 const RECENT_FAILOVER_MS = 120000; // How long the summary mentions a lost worker.
 const TILES_AT_ONCE = 400; // Above this number of pipelines, text and tiles are drawn in separate frames.
@@ -122,11 +123,16 @@ function firstSteps(s) {
 }
 
 // ---- Counters ----
+function standbyFigure(s) {
+  const wanted = s.pipelines.filter(p => p.standby);
+  if (isOneMachine() || !wanted.length) return null;
+  return html`<dt>Standbys in sync</dt><dd>${countInSync(wanted)}<small> of ${count(wanted.length)}</small></dd>
+    <dd>ready to take over</dd>`;
+}
 const figures = (s, rates) => html`
   <div><dt>In</dt><dd>${rate(rates.inRate)}<small>/s</small></dd><dd>events received</dd></div>
   <div><dt>Out</dt><dd>${rate(rates.outRate)}<small>/s</small></dd><dd>results produced</dd></div>
-  <div><dt>Duplicates</dt><dd>${count(s.duplicates)}</dd>
-    <dd>redelivered inputs since the pipelines started (upper bound)</dd></div>
+  <div>${standbyFigure(s) ?? html`<dt>Errors</dt><dd>${rate(rates.errorRate)}<small>/s</small></dd><dd>failed or rejected inputs</dd>`}</div>
   <div><dt>Rejected</dt><dd>${count(s.rejected)}</dd><dd>undecodable inputs since the pipelines started</dd></div>`;
 
 // ---- Failover timeline, with at most four phases for any number of pipelines ----

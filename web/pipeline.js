@@ -1,5 +1,5 @@
 // Pipeline screen. Shows one pipeline's health, with tabs for its results, its program and inputs, and its state.
-import { html, icon, render, rate, count, clock, link, segments, $ } from './dom.js';
+import { html, icon, render, rate, count, clock, plural, link, segments, $ } from './dom.js';
 import {
   baseOf,
   describeLastMessage,
@@ -20,6 +20,7 @@ import { mount as trace, stoppedButton } from './trace.js';
 import { moveButton, pipelineButtons } from './actions.js';
 import { conditionList } from './conditions.js';
 import { mountResults } from './results.js';
+import { describeStandby } from './standbys.js';
 import { mountState } from './state.js';
 
 const RETRY_MS = 1000;
@@ -57,6 +58,9 @@ function backlogRow(b) {
   return html`<p class="facts backlog"><b>Backlog of ${b.connector ?? 'inputs'}</b>${bar}<span>${b.summary}</span></p>`;
 }
 
+const repeatedNote = n => html`<p class="facts" id="repeated">${plural(n, 'input')} arrived as a redelivery or with an old
+  sequence number. Redeliveries are normal after a reconnect, and repeat a result only if the input was already processed.</p>`;
+
 function siblings(p) {
   const all = replicas(p.group, p.base);
   const replicaLink = r => html`<a href="${link('p', r.group, r.name)}" ${
@@ -87,13 +91,13 @@ function head(p, { base, version }) {
         p.filtered >= 0
           ? html`<span><b>${count(p.filtered)}</b> without output</span><span
             class="${p.errors ? 'bad' : ''}"><b>${count(p.errors)}</b> errors</span>
-        <span><b>${count(p.rejected)}</b> rejected inputs</span>
-        <span><b>${count(p.duplicates)}</b> possibly duplicated</span>`
+        <span><b>${count(p.rejected)}</b> rejected inputs</span>`
           : ''
       }<span><a href="${link('g', p.group)}">version ${version}</a>${
         isOneMachine() ? '' : `, epoch ${p.epoch}`
       }</span>
-      ${connectorLinks(p)}</p>
+      ${isOneMachine() ? '' : html`<span id="standby">${describeStandby(p)}</span>`}${connectorLinks(p)}</p>
+    ${p.repeated ? repeatedNote(p.repeated) : ''}
     ${(p.backlogs || []).map(backlogRow)}${siblings(p)}
     ${conditionList({ group: p.group, pipeline: p.name })}`;
 }

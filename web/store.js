@@ -22,7 +22,6 @@ export const state = {
   conditions: [],
   connections: null, // Maps connector names to their connection status. Null until the first counters arrive.
   rejected: 0,
-  duplicates: 0,
   samples: 0, // Consecutive updates of the counters. The total rates are null until these span RATE_WINDOW_S.
   sampledMs: 0,
   inRate: null,
@@ -198,7 +197,7 @@ function updateCounters({ pipelines }) {
   const sampledMs = performance.now(),
     samples = sampledMs - state.sampledMs < RATE_WINDOW_S * 1000 ? state.samples + 1 : 1,
     downWorkers = new Set(state.workers.filter(isWorkerDown).map(w => w.id)),
-    sum = { inRate: 0, outRate: 0, errorRate: 0, rejected: 0, duplicates: 0 },
+    sum = { inRate: 0, outRate: 0, errorRate: 0, rejected: 0 },
     connections = new Map();
   for (const m of pipelines) rows.set(`${m.group}/${m.pipeline_name}`, { ...m, at: now() });
   for (const p of state.pipelines) {
@@ -225,7 +224,7 @@ function updateCounters({ pipelines }) {
       errors: m.errors,
       rejected: m.rejected,
       lastMessage: latestMessage(m.connector_health.filter(h => h.source).map(lastMessageOf)),
-      duplicates: m.repeated || 0,
+      repeated: m.repeated || 0,
       backlogs: m.backlogs || [],
     };
     counters.set(p.path, c);
@@ -234,7 +233,6 @@ function updateCounters({ pipelines }) {
     sum.outRate += c.outRate || 0;
     sum.errorRate += c.errorRate || 0;
     sum.rejected += m.rejected;
-    sum.duplicates += c.duplicates;
     // The last report of a lost worker still lists its connections as up.
     if (m.worker_id !== p.worker_id || downWorkers.has(m.worker_id)) continue;
     for (const h of m.connector_health) {

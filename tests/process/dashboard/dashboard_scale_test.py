@@ -14,7 +14,7 @@ from tests.harness.process import wait_until
 WORKERS, GROUPS, PER_GROUP = (0, 1, 2, 3, 4, 7, 10, 11), 10, 100
 SOURCE = '# Warn above 80 bar.\nstream High = Press.from(plant, topic: "press/+")\n    .where(running == true)\n    .where(pressure > 80)\n    .to(plant, topic: "high")\n'
 SCREENS = {
-    "": "Duplicates",
+    "": "Rejected",
     "pipelines": "hall-0/press-3",
     "graph": "Showing 40 of",
     "p/hall-0/press-3/inputs": "pressure > 80",
@@ -68,7 +68,7 @@ def send_counters(worker):
             "group": a["group"],
             "events_in": rng.randrange(10**7),
             "events_out": rng.randrange(1000),
-            "repeated": 1234,
+            "rejected": 1234,
         }
         for a in list(worker.assigned.values())
     ]

@@ -73,6 +73,44 @@ def test_outage_of_a_frozen_worker_counts_from_its_last_message(page):
         assert page.text("#side .loss b") == str(outage_ms) and "until g/p resumed" in page.text("#side")
 
 
+def test_standbys_of_a_shared_feed_are_shown_through_a_failover(page):
+    counter = 'stream S = R.from(mq, topic: "in").window(9).aggregate(n: count()).to(mq, topic: "out")'
+    flags = ["--ping-misses", "1000", "--heartbeat-timeout", "600"]
+    with Cluster(coordinators=1, workers=2, coordinator_flags=flags) as cluster:
+        cluster.add_mqtt_connector()
+        cluster.deploy("g", {f"p{n}": counter for n in range(16)})
+        primary, standby = sorted(cluster.workers, key=lambda w: w.id != cluster.placements()["g/p0"][0])
+        page.open(f"{cluster.coordinators[0].url}/ui")
+        page.wait_text("Standbys in sync\n16 of 16", ".figures")
+        assert page.wait_text("16 standbys, 16 in sync", ".worker:has(.standby)").startswith(standby.id)
+        assert page.run("document.querySelector('.tiles:empty').checkVisibility()") is False
+        assert page.texts(".standbys p a") == ["2 more"]
+        page.review("standbys")
+        page.click(".standbys p a")
+        page.wait_text("16 standbys", "#standbys")
+        assert page.texts(".standby") == [f"g/p{n} in sync" for n in range(16)]
+        page.review("standbys-worker")
+        page.click(".standby")
+        page.wait_text(f"Standby on {standby.id}: in sync", "#standby")
+        page.review("standbys-pipeline")
+
+        primary.kill()
+        page.wait_text("No standby (only one worker)", "#standby")
+        page.click("a.brand")
+        page.wait_text("Standbys in sync\n0 of 16", ".figures")
+        assert page.texts(".standby") == []
+
+        standby.process.freeze()  # The new primary cannot send its state.
+        primary.start()
+        assert page.wait_text("16 standbys, 0 in sync", ".worker:has(.standby)").startswith(primary.id)
+        assert set(page.texts(".standby em")) == {"copying"}
+        page.review("standbys-copying")
+        standby.process.thaw()
+        page.wait_text("Standbys in sync\n16 of 16", ".figures")
+        cluster.coordinators[0].kill()
+        page.wait_text("unknown", ".standby")
+
+
 def test_page_opened_after_a_large_failover_shows_all_of_it(page):
     with Cluster(coordinators=1, workers=2, worker_flags=["--max-pipelines", "400"]) as cluster:
         assert cluster.api().post("workers/w2/drain").status in (200, 202)
@@ -166,7 +204,7 @@ def test_broker_drops_of_several_pipelines_are_shown_once(page):
         wait_until(is_acknowledged, 30, "the acknowledgement", every=0.5)
 
 
-def test_repeated_inputs_are_counted_as_duplicates(single, page):
+def test_repeated_inputs_are_explained_on_the_pipeline_screen(single, page):
     single.add_mqtt_connector()
     numbered = filter_program("in/0", "out/0").replace('"in/0"', '"in/0", sequence: "seq"')
     single.deploy("g", {"p": numbered})
@@ -178,7 +216,9 @@ def test_repeated_inputs_are_counted_as_duplicates(single, page):
         )
     source.close()
     wait_until(lambda: single.api().get("summary").json["events_in"] == 6, 60, "all inputs to be counted")
-    page.wait_text("Duplicates\n2\n", ".figures")
+    page.click(".tile")
+    page.wait_text("2 inputs arrived as a redelivery or with an old sequence number", "#repeated")
+    page.review("repeated")
     assert single.api().get("workers/w1").json["memory_used_bytes"] > 1 << 20
 
 
