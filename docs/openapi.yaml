@@ -738,6 +738,7 @@ coordinator:
       |---|---|
       | `events` | The number of events that the alarm has tested for the key. |
       | `series` | For each value, its `name`, and `points` as pairs of Unix milliseconds and a number. For strings and booleans, the number is an index into `states`. Values that are compared with each other have the same `axis`, and a threshold is `constant`. A duration has the `unit` `s`. `omitted` counts the values of other types. An alarm without `when` has the time since the last event. |
+      | `silences` | Up to 32 periods in which `when` was not tested, as pairs of Unix milliseconds, longest first. Each is longer than 30 s, and than five times the median of the key's 64 longest intervals. |
       | `transitions` | The last 500, with `time`, `transition` and `values`. `transitions_omitted` counts the others. |
 
       A series has at most 2,000 points. If its `interval_ms` is not 0, it keeps the lowest, highest and last value of

@@ -4,6 +4,7 @@ import { html, render, clock, compareNames, number, $ } from './dom.js';
 
 export const SERIES_MAX = 8; // The number of series colors in app.css.
 const DOTS_MAX = 160, // With more values than this, only lines are drawn.
+  DRAG_PX_MIN = 8, // A shorter drag is a click.
   MARKER_PX = 5;
 // The kinds of markers. `tip` is the vertical direction in which the triangle points.
 const MARKERS = {
@@ -48,16 +49,38 @@ export function toSeries(points, previous = []) {
 // The options of a chart that draws the result of toSeries().
 export const SERIES_OPTIONS = { connectSeparatedPoints: true, yRangePad: 14 };
 
-// Mounts a chart. `options` are dygraphs options. Returns { draw, close }. draw() takes:
+// Calls `onSelect` with the left and right end of each horizontal drag, in pixels from the left of `area`. The library's
+// own gestures would keep a finger from scrolling the page.
+function watchDrags(area, onSelect) {
+  const band = area.appendChild(Object.assign(document.createElement('span'), { className: 'band', hidden: true }));
+  area.onpointerdown = down => {
+    if (down.button) return;
+    const endsOf = e => [down, e].map(({ clientX }) => clientX - area.getBoundingClientRect().x).sort((a, b) => a - b);
+    area.setPointerCapture(down.pointerId);
+    area.onpointermove = e => {
+      const [left, right] = endsOf(e);
+      band.hidden = right - left < DRAG_PX_MIN;
+      band.style.cssText = `left:${left}px;width:${right - left}px`;
+    };
+    area.onpointerup = area.onpointercancel = e => {
+      if (e.type === 'pointerup' && !band.hidden) onSelect(endsOf(e));
+      band.hidden = true;
+      area.onpointermove = null;
+    };
+  };
+}
+
+// Mounts a chart. `options` are dygraphs options. The optional `onZoom` receives the range that the user has dragged
+// across. Returns { draw, close }. draw() takes:
 // - `series`: up to SERIES_MAX objects { name, color }, where `color` is an index into the palette.
-// - `rows`: [Date, value of each series], ordered by time. A missing value is null.
+// - `rows`: [Date, value of each series], ordered by time. A missing value is null, and NaN breaks the line.
 // - `range`: [from, to] of the time axis, in milliseconds.
 // - `hasDots`: true to draw a dot for each value.
 // - `markers`: optional objects { time, kind }, drawn as vertical lines. `kind` is "raise" or "clear".
 // - `states`: optional names of the values 0, 1, 2 and so on, for a series of strings or booleans.
 // - `format`: optional function that formats the values of the legend.
 // - `axisWidth`: optional width of the value axis, in pixels.
-export function chart(root, label, options) {
+export function chart(root, label, options, onZoom) {
   render(root, html`<ul class="series"></ul><div class="plot" role="img" aria-label="${label}"><div></div></div>`);
   const legend = $('.series', root),
     area = $('.plot', root);
@@ -68,7 +91,8 @@ export function chart(root, label, options) {
     isClosed = false;
 
   const drawLegend = () => {
-    const valueOf = i => data.rows.findLast(row => row[i] !== null && row[0] <= (pointerMs ?? Infinity))?.[i];
+    const untilMs = pointerMs ?? (onZoom ? data.range[1] : Infinity),
+      valueOf = i => data.rows.findLast(row => row[i] !== null && row[0] <= untilMs)?.[i];
     const format = data.format ?? (value => data.states?.[value] ?? number(value));
     const entry = (s, i) => html`<li><i class="series-${s.color}"></i><span>${s.name}</span><b>${format(valueOf(i + 1))}</b></li>`;
     const markerEntry = ([kind, { label }]) =>
@@ -82,6 +106,7 @@ export function chart(root, label, options) {
   const drawMarkers = (pen, { y, h }, view) => {
     pen.save();
     for (const { time, kind } of data.markers ?? []) {
+      if (time < data.range[0]) continue;
       const { tip, dashes } = MARKERS[kind],
         x = Math.round(view.toDomXCoord(time)) + 0.5;
       pen.fillStyle = pen.strokeStyle = getComputedStyle($(`.marker-${kind}`, legend)).color;
@@ -138,6 +163,7 @@ export function chart(root, label, options) {
     },
     () => render(area, html`<p class="empty pad">The chart library could not be loaded. Reload the page.</p>`),
   );
+  if (onZoom) watchDrags(area, ends => graph && onZoom(ends.map(x => graph.toDataXCoord(x))));
   addEventListener('themechange', paint);
   return {
     draw(next) {

@@ -34,28 +34,39 @@ function timeRange({ from, to, series, transitions }) {
   return [start - span * 0.01, start + span * 1.01];
 }
 
-function drawPlot(root, group, range, markers) {
+// Returns the points that break a line during a silence. A run of equal values has points only at its ends, so a run
+// that spans the silence also needs a point on each side.
+function breakPoints(points, [from, to]) {
+  const before = points.findLast(([time]) => time <= from),
+    after = points.find(([time]) => time >= to),
+    gap = [from + 1, NaN];
+  return before && before[1] === after?.[1] ? [[from, before[1]], gap, [to, after[1]]] : [gap];
+}
+
+// Returns { draw, close }. draw() takes the range of the time axis.
+function mountPlot(root, group, { markers, silences, onZoom }) {
   const { states } = group[0],
-    nameOf = s => (s.constant && /^[-.\d]/.test(s.name) ? 'limit' : s.name) + (s.unit ? ` (${s.unit})` : ''),
-    pointsOf = s => (s.constant ? range.map(time => [time, s.points[0][1]]) : s.points);
-  const rows = group.flatMap(s => pointsOf(s).map(([time, v]) => [new Date(time), ...group.map(o => (o === s ? v : null))]));
+    nameOf = s => (s.constant && /^[-.\d]/.test(s.name) ? 'limit' : s.name) + (s.unit ? ` (${s.unit})` : '');
   // A reading holds until the next one. Only the time since an event grows in between.
   const style = s => ({ stepPlot: !s.unit, ...(s.constant && { strokePattern: [5, 4], strokeWidth: 1, drawPoints: false }) });
-  const plot = chart(root, `Replay of ${group.map(nameOf).join(', ')}`, {
-    ...SERIES_OPTIONS,
-    series: Object.fromEntries(group.map((s, i) => [`s${i}`, style(s)])),
-  });
+  const options = { ...SERIES_OPTIONS, drawGapEdgePoints: true, series: Object.fromEntries(group.map((s, i) => [`s${i}`, style(s)])) },
+    plot = chart(root, `Replay of ${group.map(nameOf).join(', ')}`, options, onZoom);
   if (states.length) $('.plot', root).style.height = `${(states.length + 3) * STATE_PX}px`;
-  plot.draw({
-    series: group.map((s, color) => ({ name: nameOf(s), color })),
-    rows: rows.sort((a, b) => a[0] - b[0]),
-    hasDots: group[0].points.length <= DOTS_MAX,
-    states,
-    axisWidth: AXIS_PX,
-    range,
-    markers,
-  });
-  return plot;
+  const draw = range => {
+    const pointsOf = ({ constant, points }) =>
+      constant ? range.map(time => [time, points[0][1]]) : [...points, ...silences.flatMap(span => breakPoints(points, span))];
+    const rows = group.flatMap(s => pointsOf(s).map(([time, v]) => [new Date(time), ...group.map(o => (o === s ? v : null))]));
+    plot.draw({
+      series: group.map((s, color) => ({ name: nameOf(s), color })),
+      rows: rows.sort((a, b) => a[0] - b[0]),
+      hasDots: group[0].points.filter(([time]) => time >= range[0] && time <= range[1]).length <= DOTS_MAX,
+      states,
+      axisWidth: AXIS_PX,
+      range,
+      markers,
+    });
+  };
+  return { draw, close: plot.close };
 }
 
 function describeReach(r, periodMs) {
@@ -70,6 +81,7 @@ function notesOf(r) {
   return [
     ...r.notes,
     ...r.gaps.map(gapNote),
+    r.silences?.length && 'The lines break where this key had no events for an unusually long time.',
     intervalMs && `The plot shows the lowest, highest and last value of every ${interval}.`,
     ...r.series.map(s => s.omitted && `${s.name} has ${plural(s.omitted, 'value')} of a type that is not plotted.`),
     r.transitions_omitted && `The first ${count(r.transitions_omitted)} transitions are not shown.`,
@@ -91,7 +103,8 @@ export function mountReplay(root, alarm) {
     root,
     html`<header><h2>Replay</h2><span class="end">${Object.entries(PERIODS).map(
       ([since, { label }]) => html`<button type="button" class="chip" value="${since}" aria-pressed="false">${label}</button>`,
-    )}</span></header><div id="reach" class="pad" role="status"></div><div id="plots"></div><div id="replayed"></div>`,
+    )}</span></header><div id="reach" class="pad" role="status"></div><p id="zoom" class="why"></p>
+    <div id="plots"></div><div id="replayed"></div>`,
   );
   let plots = [];
   const closePlots = () => {
@@ -106,18 +119,33 @@ export function mountReplay(root, alarm) {
     return html`<p class="why">Choose a period to plot the values of this key. The deployed rule runs again on the stored
       inputs, and publishes nothing.</p>`;
   };
+  // Sets the time axis of all plots. Without a `selection`, they show the whole replay.
+  const zoom = selection => {
+    const [from, to] = selection ?? timeRange(backtest.report),
+      range = [from, Math.max(to, from + SPAN_MS_MIN)];
+    for (const plot of plots) plot.draw(range);
+    render(
+      $('#zoom', root),
+      selection
+        ? html`<button type="button" class="chip">Reset zoom</button>${clock(range[0])} to ${clock(range[1])}`
+        : html`Drag across a plot to zoom in.`,
+    );
+  };
+  $('#zoom', root).onclick = ({ target }) => target.matches('button') && zoom();
   const show = () => {
     const { report } = backtest;
     closePlots();
     render($('#reach', root), status(backtest));
     render($('#replayed', root), report ? transitionList(report.transitions) : html``);
+    $('#zoom', root).hidden = !report?.events;
     if (!report) return;
-    const range = timeRange(report),
+    const { silences = [] } = report, // A coordinator of version 0.4.0 reports none.
       markers = report.transitions.map(t => ({ time: Date.parse(t.time), kind: t.transition === 'raised' ? 'raise' : 'clear' }));
     plots = groupSeries(report.series).map(group => {
       const area = $('#plots', root).appendChild(Object.assign(document.createElement('div'), { className: 'chart' }));
-      return drawPlot(area, group, range, markers);
+      return mountPlot(area, group, { markers, silences, onZoom: zoom });
     });
+    zoom();
   };
   const backtest = createBacktest(show);
   $('header', root).onclick = ({ target }) => {

@@ -10,6 +10,15 @@
 #define STATES_MAX 12u /* Distinct strings of a series. The last state stands for all further ones. */
 #define STATE_BYTES_MAX 40u
 #define TRANSITIONS_MAX 500u
+/* A silence lasts more than SILENCE_MS_MIN, and more than SILENCE_FACTOR times the median of the SPANS_MAX longest
+ * spans between tests. The median of all spans would be too short for a device that reports in bursts. */
+#define SPANS_MAX 64u
+#define SILENCE_FACTOR 5
+#define SILENCE_MS_MIN 30000
+
+struct span {
+    int64_t from_ms, length_ms;
+};
 
 struct point {
     int64_t time_ms;
@@ -40,7 +49,9 @@ struct alarm_plot {
     /* Indexed like the terms. An alarm without a condition has the silence of the key and its limit instead. */
     struct series *series;
     uint64_t events;
-    int64_t event_ms; /* The time of the latest event. */
+    int64_t event_ms; /* The time of the latest event, or of the latest test of a condition. */
+    struct span spans[SPANS_MAX + 1]; /* Longest first. The last entry is scratch space. */
+    uint32_t spans_count;
     struct text_builder transitions[TRANSITIONS_MAX]; /* A ring of JSON objects. */
     uint64_t transitions_count;
 };
@@ -131,6 +142,17 @@ static void add_silence(struct alarm_plot *plot, int64_t time_ms)
     add_value(&plot->series[SERIES_SILENCE], time_ms, value_duration(time_ms - plot->event_ms));
 }
 
+/* The points cannot reveal a silence, because a run of equal values has no points between its ends either. */
+static void add_span(struct alarm_plot *plot, int64_t time_ms)
+{
+    if (plot->events == 0 || time_ms <= plot->event_ms) return;
+    struct span span = {plot->event_ms, time_ms - plot->event_ms};
+    uint32_t at = plot->spans_count;
+    for (; at > 0 && plot->spans[at - 1].length_ms < span.length_ms; at--) plot->spans[at] = plot->spans[at - 1];
+    plot->spans[at] = span;
+    plot->spans_count += plot->spans_count < SPANS_MAX;
+}
+
 /* Uses a budget of its own, so that the alarm's results do not change. `event` is NULL for the stored event. */
 static const struct vm_held *read_terms(const struct alarm_plot *plot, struct cell *cell, const struct event *event)
 {
@@ -182,6 +204,8 @@ void alarm_plot_add_test(struct alarm_plot *plot, struct key key, struct cell *c
         for (uint32_t i = 0; i < alarm->terms_count; i++)
             if (alarm_term_is_shown(&alarm->terms[i], values[i].value))
                 add_value(&plot->series[i], time_ms, values[i].value);
+        add_span(plot, time_ms);
+        plot->event_ms = clock_later(plot->event_ms, time_ms);
     }
     plot->events += event != NULL;
 }
@@ -241,6 +265,20 @@ static void write_silence(struct alarm_plot *plot, struct json_writer *w)
                  &(struct program_alarm_term){.text = alarm->conditions[0].name, .is_constant = true}, w);
 }
 
+static void write_silent_spans(const struct alarm_plot *plot, struct json_writer *w)
+{
+    int64_t usual_ms = plot->spans[plot->spans_count / 2].length_ms;
+    json_field_array(w, "silences");
+    for (const struct span *span = plot->spans; span < plot->spans + plot->spans_count; span++) {
+        if (span->length_ms <= SILENCE_MS_MIN || span->length_ms / SILENCE_FACTOR <= usual_ms) break;
+        json_begin_array(w);
+        json_put_u64(w, (uint64_t)span->from_ms);
+        json_put_u64(w, (uint64_t)(span->from_ms + span->length_ms));
+        json_end_array(w);
+    }
+    json_end_array(w);
+}
+
 void alarm_plot_write(struct alarm_plot *plot, struct json_writer *w)
 {
     const struct program_alarm *alarm = plot->stage->op->alarm;
@@ -250,6 +288,7 @@ void alarm_plot_write(struct alarm_plot *plot, struct json_writer *w)
     for (uint32_t i = 0; i < alarm->terms_count; i++) write_series(&plot->series[i], &alarm->terms[i], w);
     if (alarm->form != PROGRAM_ALARM_CONDITION) write_silence(plot, w);
     json_end_array(w);
+    write_silent_spans(plot, w);
     json_field_array(w, "transitions");
     for (uint64_t i = omitted; i < plot->transitions_count; i++)
         json_put_raw(w, text_builder_view(&plot->transitions[i % TRANSITIONS_MAX]));

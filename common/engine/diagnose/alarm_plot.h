@@ -12,8 +12,8 @@ struct event;
 /* Starts recording the alarm in `stream`. `key` is the JSON of alarm_view.key, or a string without its quotes. Returns
  * NULL if there is no such alarm. The result is never freed, because a replay has a process of its own. */
 struct alarm_plot *alarm_plot_create(struct pipeline *pipeline, struct text stream, struct text key);
-/* Writes `events`, `series`, `transitions` and `transitions_omitted` as fields of an open JSON object. Call it once,
- * after the last input. */
+/* Writes `events`, `series`, `silences`, `transitions` and `transitions_omitted` as fields of an open JSON object.
+ * Call it once, after the last input. */
 void alarm_plot_write(struct alarm_plot *plot, struct json_writer *w);
 
 /* ---- For the alarm operator. These functions ignore the other keys. ---- */

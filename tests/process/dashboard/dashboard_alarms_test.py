@@ -3,6 +3,8 @@ import math
 import os
 import time
 
+import pytest
+
 from tests.harness.alarms import low_level, publish, set_levels, wait_total
 from tests.harness.browser import Page
 from tests.harness.cluster import Cluster
@@ -24,6 +26,15 @@ stream Silent = In.partition_by(id).alarm(absent: 10m, labels: {severity: "Warni
 """
 OPEN = "open" if os.environ.get("PERUN_PICTURES") else "<b>open"
 SEVERITIES = {"CRITICAL": "critical", "error": "major", "Minor": "warning", "info": "info", "7": "other"}
+# JavaScript that returns, for each plot, where its first line is interrupted, in percent of the line's width.
+BREAKS = """[...document.querySelectorAll('#plots .chart')].map(chart => {
+  const canvas = chart.querySelector('canvas'), { width, height } = canvas, columns = new Set();
+  const color = getComputedStyle(chart.querySelector('i')).backgroundColor.match(/\\d+/g);
+  const { data } = canvas.getContext('2d').getImageData(0, 0, width, height);
+  for (let i = 0; i < data.length; i += 4) if (color.every((c, k) => Math.abs(data[i + k] - c) < 40)) columns.add(i / 4 % width);
+  const xs = [...columns].sort((a, b) => a - b), percent = x => 100 * (x - xs[0]) / (xs.at(-1) - xs[0]);
+  return xs.flatMap((x, i) => (xs[i + 1] - x > 20 ? [percent(x), percent(xs[i + 1])] : []));
+})"""
 
 
 def review(page, name):
@@ -103,11 +114,11 @@ def test_ten_thousand_alarms_are_counted_paged_searched_and_removed(tmp_path):
 
 
 def freezer_readings():
-    """Returns 50 minutes of readings. Freezer f1 is warm once in between, and the others are warm at the end."""
+    """Returns 50 minutes of readings. Freezer f1 is silent once and warm once. The others end warm."""
     start_ms = int(time.time() - 3000) * 1000
     common = {"hall": "north", "defrosting": False, "door": "shut"}
     readings = [common | {"id": "f9", "celsius": -20, "at": start_ms}]
-    for n in range(300):
+    for n in *range(100), *range(140, 300):
         celsius = round(-19 + math.sin(n / 9) + 8 * math.exp(-(((n - 200) / 15) ** 2)), 1)
         state = {"defrosting": 50 < n < 70, "door": OPEN if 180 < n < 205 else "shut", "at": start_ms + n * 10000}
         readings.append(common | state | {"id": "f1", "celsius": celsius, "severity": "critical"})
@@ -116,6 +127,18 @@ def freezer_readings():
             common | {"id": f"f{n + 2}", "celsius": -14 + n, "severity": severity, "at": start_ms + 3000000}
         )
     return readings
+
+
+def drag(page, start, end, is_touch):
+    """Drags across the first plot, between two fractions of its width."""
+    box = page.run("(e => (e.scrollIntoView(false), e.getBoundingClientRect().toJSON()))(plots.querySelector('.plot'))")
+    steps = ("touchStart", "mousePressed", start), ("touchMove", "mouseMoved", end), ("touchEnd", "mouseReleased", end)
+    for touch, mouse, fraction in steps:
+        point = {"x": box["x"] + fraction * box["width"], "y": box["y"] + box["height"] / 2}
+        if is_touch:
+            page("Input.dispatchTouchEvent", type=touch, touchPoints=[point])
+        else:
+            page("Input.dispatchMouseEvent", type=mouse, button="left", **point)
 
 
 def test_an_alarm_shows_its_values_and_is_replayed_after_it_has_cleared(tmp_path):
@@ -137,7 +160,7 @@ def test_an_alarm_shows_its_values_and_is_replayed_after_it_has_cleared(tmp_path
         page.click("#transitions tr:has(.ic-run) a")
         page.wait_text("This alarm is no longer active.", "#summary")
         page.click("#alarm-replay [value='1h']")
-        page.wait_text("with 300 events for this key", "#reach")
+        page.wait_text("with 260 events for this key", "#reach")
         assert "The history reaches back only" in page.text("#reach")
         wait_until(lambda: {"true", OPEN} <= set(page.texts("#plots .dygraph-axis-label")), 60, "the plots")
         assert page.texts("#plots .series span") == ["celsius", "limit", "limit", "defrosting", "door"]
@@ -145,6 +168,16 @@ def test_an_alarm_shows_its_values_and_is_replayed_after_it_has_cleared(tmp_path
         review(page, "alarm-replay")
         if os.environ.get("PERUN_PICTURES"):
             page.screenshot(ROOT / "docs/pictures/alarm-replay.png")
+        # The two states keep their values across the silence, and for longer periods that have events.
+        silence = [pytest.approx([100 * 99 / 299, 100 * 140 / 299], abs=1)] * 3
+        wait_until(lambda: page.run(BREAKS) == silence, 60, "one break in each line")
+        for is_touch in False, True:
+            drag(page, 0.55, 0.8, is_touch)
+            page.wait_text("Reset zoom", "#zoom")
+            assert page.run(BREAKS) == [[]] * 3
+            page.review("alarm-zoom")
+            page.click("#zoom button")
+            assert page.run(BREAKS) == silence
         page.click("#replayed summary")
         first_warm = next(r["celsius"] for r in freezer_readings() if r["celsius"] > -15)
         page.wait_text(f"Raised\tcelsius: {first_warm:g},", "#replayed")

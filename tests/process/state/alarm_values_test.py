@@ -173,7 +173,7 @@ def test_a_replay_of_one_key_keeps_its_spikes(cluster):
     report = wait_until(lambda: (r := replay(cluster, "ovens", "Hot", "5"))["inputs"] == 6000 and r, 120)
 
     series = series_of(report)
-    assert report["events"] == len(own) and report["notes"] == []
+    assert report["events"] == len(own) and report["notes"] == report["silences"] == []
     assert 500 < len(series["t"]) <= 2000 and set(series["t"]) <= {(r["at"], r["t"]) for r in readings}
     assert {(START_MS + 1000000, 99), (START_MS + 2000000, -40)} <= set(series["t"])
     assert (START_MS + 3000000, "off") in series["mode"]
