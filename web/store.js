@@ -209,7 +209,8 @@ function updateCounters({ pipelines }) {
       seen = isSame ? old.seen : [];
     seen.push([sampledMs, m.events_in, m.events_out, m.errors + m.rejected]);
     if (seen.length > RATE_WINDOW_S + 1) seen.shift();
-    const span = (sampledMs - seen[0][0]) / 1000,
+    // Updates are sent a second apart, but a busy browser or network can deliver several at once.
+    const span = Math.max(seen.length - 1, (sampledMs - seen[0][0]) / 1000),
       per = (i, before) => (span ? Math.max(0, seen.at(-1)[i] - seen[0][i]) / span : before);
     const lastMessageOf = h => ({ at: m.at - h.seconds_since_last_message * 1000, isExact: h.has_live_message });
     const c = {

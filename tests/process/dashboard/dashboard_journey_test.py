@@ -434,6 +434,15 @@ def test_rates_equal_the_end_of_the_chart(site, page, publish, screen, figures):
     wait_until(has_changed_often, 120, "four different rates", every=0.2)
 
 
+def test_counters_that_arrive_together_cause_no_spike(site, page, publish):
+    page.run("{ let ms = performance.now(); performance.now = () => (ms += 0.001); }")
+    deploy(site, p='stream S = R.from(mq, topic: "raw")')
+    page.run("location.hash = '#/p/g/p'")
+    page.wait_text("0/s in", ".facts")
+    publish("raw", {"id": 1})
+    assert re.match(r"(0|0\.\d|1\.0)/s in", page.wait_text("1 in,", ".facts"))
+
+
 def test_guide_rules_come_from_the_examples_and_run_on_their_events(site, page):
     site.add_mqtt_connector("plant")
     page.run("location.hash = '#/deploy'")
