@@ -1,4 +1,5 @@
 """Tests the alarm pages in headless Chromium, with 10,000 active alarms, and the replay of an alarm."""
+import itertools
 import math
 import os
 import time
@@ -190,3 +191,39 @@ def test_an_alarm_shows_its_values_and_is_replayed_after_it_has_cleared(tmp_path
         wait_until(lambda: page.texts("#plots .series span") == ["Time since the last event (s)", "absent (s)"])
         review(page, "alarm-absent")
         assert [p for p in page.problems if p.get("entry", {}).get("source") != "network"] == []
+
+
+# For each rule of a cold store: its alarm, its devices, their field with its normal value, and the alarm's arguments.
+COLD_STORE = {
+    "doors": ("DoorOpen", "dock", "open_s", 0, 'when: open_s > 120, labels: {severity: "warning", hall}'),
+    "compressors": ("HighPressure", "compressor", "bar", 14, 'when: bar > 18, labels: {severity: "major", hall}'),
+    "freezers": (
+        "TooWarm",
+        "freezer",
+        "celsius",
+        -21,
+        'when: celsius > -15, clear: celsius < -18, labels: {severity: "critical", hall}',
+    ),
+}
+# The abnormal value of a device, and the number of minutes for which it has lasted.
+FAULTS = {"freezer-7": (-12.4, 2), "dock-2": (435, 5), "compressor-3": (19.6, 18), "freezer-4": (-9.8, 26)}
+
+
+def test_a_cold_store_shows_its_values(tmp_path):
+    with Cluster(coordinators=1, workers=2) as cluster, Page(tmp_path) as page:
+        cluster.add_mqtt_connector()
+        rule = 'stream {} = R.from(mq, topic: "{}", time: at).partition_by(id).alarm({}).to(mq, topic: "alarms")'
+        cluster.deploy("store", {name: rule.format(row[0], name, row[-1]) for name, row in COLD_STORE.items()})
+        for name, (_, device, field, normal, _) in COLD_STORE.items():
+            readings, now_ms = [], int(time.time() * 1000)
+            for age, n in itertools.product(range(30, -1, -1), range(1, 9)):
+                value, minutes = FAULTS.get(f"{device}-{n}", (normal, 0))
+                reading = {"id": f"{device}-{n}", "hall": "AB"[n % 2], "at": now_ms - age * 60000}
+                readings.append(reading | {field: value if age <= minutes else normal})
+            publish(cluster, readings, name)
+        page("Emulation.setDeviceMetricsOverride", width=1180, height=454, deviceScaleFactor=2, mobile=False)
+        page.open(f"{cluster.api().url}/ui/")
+        page.wait_text("4 active alarms\nAll 3 pipelines healthy", "h1")
+        page.wait_text("celsius: -12.4", "#newest")
+        if os.environ.get("PERUN_PICTURES"):
+            page.screenshot(ROOT / "docs/pictures/cold-store.png")
