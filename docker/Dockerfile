@@ -21,7 +21,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends -o "DPkg::Optio
         libnats-dev librdkafka-dev \
         libcurl4-openssl-dev libpq-dev libcbor-dev libprotobuf-c-dev protobuf-c-compiler libjs-dygraphs dpkg-dev \
     && rm -rf /var/lib/apt/lists/*
-COPY .ci/libraft /src/.ci/
+COPY .ci/apt .ci/libraft /src/.ci/
 COPY docker/mirror.sh /src/docker/
 RUN /src/.ci/libraft && rm -rf /var/lib/apt/lists/*
 COPY . /src

@@ -13,8 +13,8 @@ docker image inspect "$image" >/dev/null 2>&1 && exit 0
 if [ "$mode" != make ] && timeout 60 docker pull -q "$image" >/dev/null 2>&1; then exit 0; fi
 [ "$mode" = pull ] && { echo "cannot pull $image" >&2; exit 1; }
 command -v mmdebstrap >/dev/null || {
-    apt-get update -qq &&
-        DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends mmdebstrap >/dev/null
+    "$(dirname "$0")/../.ci/apt" update
+    "$(dirname "$0")/../.ci/apt" install mmdebstrap
 }
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

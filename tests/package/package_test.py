@@ -1,4 +1,6 @@
 """Installs, runs, upgrades and purges the Debian package in a container with systemd."""
+import contextlib
+import fcntl
 import json
 import os
 import pathlib
@@ -18,6 +20,7 @@ RUN apt-get update && apt-get satisfy -y --no-install-recommends "{depends}" \
     systemd systemd-sysv man-db procps bash-completion mosquitto mosquitto-clients && rm -rf /var/lib/apt/lists/* /etc/dpkg/dpkg.cfg.d/*
 CMD ["/lib/systemd/systemd"]
 """
+APT_LOCKS = ["/var/lib/apt/lists/lock", "/var/lib/dpkg/lock-frontend", "/var/cache/apt/archives/lock"]
 KEY_FILE = "/etc/perun/site.key"
 WORLD_READABLE = "find /etc/perun /var/lib/perun/coordinator /var/lib/perun/worker -perm /o=rwx".split()
 
@@ -107,6 +110,25 @@ def make_package(folder, version):
     package = folder / f"perun_{version}_{run('dpkg', '--print-architecture').strip()}.deb"
     assert "libraft" not in run("dpkg-deb", "--field", package, "Depends")
     return package
+
+
+@pytest.mark.skipif(not has_engine(), reason="the Docker daemon is not available")
+def test_the_installer_waits_for_each_lock_of_the_package_manager(tmp_path):
+    run(ROOT / "docker/base-image.sh", env={**os.environ, "BASE_IMAGE": BASE_IMAGE})
+    command, files = ["docker", "run", "--rm", "-v", f"{ROOT}/.ci:/ci:ro"], {}
+    with contextlib.ExitStack() as stack:
+        for number, lock in enumerate(APT_LOCKS):
+            files[lock] = stack.enter_context(open(tmp_path / str(number), "w"))
+            fcntl.lockf(files[lock], fcntl.LOCK_EX)
+            command += ["-v", f"{files[lock].name}:{lock}"]
+        script = "/ci/apt update && /ci/apt install hello && hello && /ci/apt install no-such-package"
+        command += [BASE_IMAGE, "timeout", "300", "sh", "-c", script]
+        child = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+        for lock, file in files.items():
+            assert any(line.startswith("waiting") and lock in line for line in child.stderr), lock
+            file.close()
+    output, error = child.communicate()
+    assert (child.returncode, output) == (1, "Hello, world!\n") and "Unable to locate package" in error, error
 
 
 def test_the_sbom_lists_the_linked_and_the_installed_libraries():
