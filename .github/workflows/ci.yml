@@ -13,6 +13,11 @@ jobs:
   test:
     runs-on: ubuntu-latest
     timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        # The two halves of .ci/run.
+        set: [core, rest]
     container:
       image: debian:12
       # The tests create network namespaces and start their own Docker engine.
@@ -23,7 +28,7 @@ jobs:
         run: apt-get update && apt-get install -y git ca-certificates python3 docker.io docker-compose
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      - run: ./test.sh ${{ matrix.set }}
 
   readme:
     runs-on: ubuntu-latest
