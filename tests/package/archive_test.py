@@ -174,6 +174,11 @@ def test_every_library_has_a_license_and_a_source(unpacked):
         )
 
 
+def test_the_examples_are_included(unpacked):
+    for name in run("git", "ls-files", "examples", cwd=ROOT).splitlines():
+        assert (unpacked / name).read_bytes() == (ROOT / name).read_bytes()
+
+
 def test_the_launcher_needs_only_a_shell(unpacked, tmp_path):
     root = Root(tmp_path / "root", unpacked)
     root.add_program("/bin/sh")
