@@ -208,7 +208,7 @@ def steady_samples(rounds, env=None):
 
 
 def steady(sizes):
-    return comparison("steady", steady_samples(sizes["steady_rounds"]), device_writes=0.6, delay=1.1, memory=1.1)
+    return comparison("steady", steady_samples(sizes["steady_rounds"]), device_writes=0.6, delay=1.1, pss=1.1)
 
 
 def unsynced(sizes):
