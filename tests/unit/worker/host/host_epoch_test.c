@@ -524,7 +524,7 @@ static bool is_forwarded(struct peer *in, struct peer *out, const char *payload)
         is_ok = peer_receive(out, &message, TEST_TIMEOUT_MS);
     return is_ok;
 }
-TEST_EACH_CLIENT(update_does_not_wait_for_its_new_broker)
+TEST_EACH_CLIENT_ALWAYS(update_does_not_wait_for_its_new_broker)
 {
     struct broker broker, sink;
     struct rig rig;
@@ -539,7 +539,8 @@ TEST_EACH_CLIENT(update_does_not_wait_for_its_new_broker)
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 2, .source = TWO_BROKERS, .broker = &broker, .sink = &sink}),
               0);
     CHECK(rig_until_state(&rig, RUN_STARTING) && rig.epoch == 2);
-    CHECK(strstr(rig.error, "connection refused") != NULL);
+    /* Paho does not report why a connection failed. */
+    CHECK(strstr(rig.error, strcmp(rig_client, "paho") == 0 ? "connect failure" : "connection refused") != NULL);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 3, .source = ONE_BROKER, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING) && rig.epoch == 3);
     CHECK(is_forwarded(&in, &out, "{\"n\":51}"));
