@@ -179,8 +179,10 @@ static void on_unsubscribed5(void *context, MQTTAsync_successData5 *data)
     struct paho_link *link = context;
     struct paho_event event = {.kind = PAHO_UNSUBSCRIBED, .position = link->position};
     int count = data->alt.unsub.reasonCodeCount;
-    if (count > 1 && count <= (int)sizeof event.codes) event.codes_count = (uint8_t)count;
-    for (uint8_t i = 0; i < event.codes_count; i++) event.codes[i] = (uint8_t)data->alt.unsub.reasonCodes[i];
+    if (count > 1 && count <= (int)sizeof event.codes) {
+        event.codes_count = (uint8_t)count;
+        for (int i = 0; i < count; i++) event.codes[i] = (uint8_t)data->alt.unsub.reasonCodes[i];
+    }
     push_event(link, &event);
 }
 static void on_unsubscribe_failed(void *context, MQTTAsync_failureData *data)
