@@ -203,27 +203,34 @@ def test_outputs_without_a_key_are_sent_serially(scene, operators):
 
 
 def test_each_key_stays_in_order_through_a_takeover(scene):
-    events = [{"id": seq % 20, "seq": seq} for seq in range(400)]
-    is_released = threading.Event()
+    # Key 0 blocks at output 100. Only one of its outputs waits ahead of other keys, because slow responses on a busy
+    # machine shrink the sink's lookahead.
+    keys = [seq % 20 for seq in range(140)] + [1 + seq % 19 for seq in range(250)] + [0] * 10
+    events = [{"id": key, "seq": seq} for seq, key in enumerate(keys)]
+    is_blocked, is_released = threading.Event(), threading.Event()
     scene.callback(is_released.set)
 
     def respond(request):
         if request.events[0]["seq"] != 100 or is_released.is_set():
             return 200
+        is_blocked.set()
         is_released.wait()
         return 503
 
     server = start(scene, ".to(hook, key: id)", respond, timeout_ms=60000)
     scene.wait_in_sync()
-    scene.publish(events)
-    before = wait_events(server, 385)
+    scene.publish(events[:389])
+    wait_events(server, 387)
+    assert is_blocked.wait(30)
+    # The primary has now logged the first 100 deliveries. It sends the output of a later input only after the standby
+    # has acknowledged that input, and thus all earlier records.
+    scene.publish(events[389:])
+    before = wait_events(server, 388)
     server.respond = lambda request: 200
     scene.kill_primary()
-    # The standby repeats all outputs from the blocked one on, and any whose delivery had not been replicated yet.
-    first = min(event["seq"] for event in wait_events(server, 385 + 300)[385:])
-    after = wait_events(server, 385 + 400 - first)[385:]
+    after = wait_events(server, 388 + 300)[388:]
     assert by_key(before) == by_key(e for e in events if e["id"] != 0 or e["seq"] < 100)
-    assert first <= 100 and by_key(after) == by_key(events[first:])
+    assert by_key(after) == by_key(events[100:])
 
 
 def forbid_left(request):
