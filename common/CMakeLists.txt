@@ -17,7 +17,7 @@ endif()
 
 execute_process(COMMAND git rev-parse --short HEAD WORKING_DIRECTORY ${CMAKE_SOURCE_DIR}
                 OUTPUT_VARIABLE commit OUTPUT_STRIP_TRAILING_WHITESPACE ERROR_QUIET)
-# An image build has no Git repository and passes the commit in the environment.
+# A build without a Git repository can pass the commit in the environment.
 if(NOT commit)
   set(commit $ENV{PERUN_COMMIT})
 endif()

@@ -5,7 +5,7 @@ import subprocess
 
 DOCKERFILE = "docker/Dockerfile"
 # Packages of `.ci/install build` that the build stage of the image does not need.
-NOT_IN_IMAGES = {"git", "ca-certificates", "tzdata"}
+NOT_IN_IMAGES = {"ca-certificates", "tzdata"}
 # Syntax that is not portable between Docker builders, or between Compose v2 and docker-compose 1.29.
 NOT_FOR_EVERY_BUILDER = [
     (r"^#\s*syntax\s*=", "an external frontend"),
@@ -49,7 +49,7 @@ def check_dockerfile(root, find):
 def check_packages(root, find):
     """Compares the build dependencies. Test images reuse host binaries, so no test would notice a missing package."""
     wanted = set(re.search(r'^build="([^"]+)"', (root / ".ci/install").read_text(), re.M)[1].split()) - NOT_IN_IMAGES
-    installed = re.search(r"AS build\nRUN apt-get.*\n([^&]+)", (root / DOCKERFILE).read_text())[1].split()
+    installed = re.search(r"AS build\nRUN quiet-apt.*\n([^&]+)", (root / DOCKERFILE).read_text())[1].split()
     for name in sorted(wanted ^ (set(installed) - {"\\"})):
         find(DOCKERFILE, 1, f"the package {name} must be listed both here and in .ci/install")
 
