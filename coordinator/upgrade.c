@@ -50,7 +50,9 @@ bool coordinator_check_data_dir(const char *data_dir, bool is_lone_site)
     while (text_ends_with(text_builder_view(&path), "/")) path.data[--path.length] = '\0';
     fputs("To upgrade with a backup:\n", stderr);
     (is_lone_site ? print_site_steps : print_cluster_steps)(text_builder_cstr(&path));
-    fputs("See docs/operations/upgrade.md for the details.\n", stderr);
+    fputs("See docs/operations/upgrade.md for the details.\n"
+          "With Docker Compose, follow its section \"Upgrade with Compose\" instead of these steps.\n",
+          stderr);
     return false;
 }
 

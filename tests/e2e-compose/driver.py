@@ -2,6 +2,7 @@
 """Tests the unmodified Compose files in docker/. Each must start, process events and shut down as documented.
 
 run.sh starts this driver and passes the Compose command and project name in the environment."""
+import contextlib
 import json
 import os
 import pathlib
@@ -9,11 +10,14 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
+import threading
 import time
 import urllib.request
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2]))
 from tests.harness.http import Api  # noqa: E402
+from tests.harness.load import new_client  # noqa: E402
 from tests.harness.phases import Suite, parse_options  # noqa: E402
 from tests.harness.process import ROOT, free_port, wait_until  # noqa: E402
 
@@ -33,6 +37,11 @@ KEYS = {"admin": "admin-key-of-the-compose-suite-0001", "worker": "worker-key-of
 RUNNING_SUM = (
     'stream Sum = E.from(sums, topic: "sum/in").emit(sum: (prev(sum) ?? 0) + n).to(sums, topic: "sum/out", qos: 2)'
 )
+# The node marker of 0.3.0 lacks the last two fields, which are the format and a checksum.
+MAKE_DIRECTORIES_OBSOLETE = """
+for service in $coordinators; do docker compose exec -T $service sed -i 's/ used .*/ used/' $data/node; done
+docker compose restart $coordinators
+"""
 
 
 class Project:
@@ -171,6 +180,24 @@ def window_across_crash(project):
     return inject(5).json["worker_response"]["output_events"]
 
 
+def deploy_sum(project):
+    connector = {"name": "sums", "connector_type": "mqtt", "params": {"host": "mosquitto"}}
+    assert project.api().post("connectors", connector).status == 201
+    group = {"name": "sum", "pipelines": [{"name": "p", "source": RUNNING_SUM}]}
+    assert project.api().post("pipeline-groups?wait=9", group).json["status"] == "running"
+
+
+def start_site(project):
+    """Start the site with a new folder that contains the running sum."""
+    folder = project.results / "site"
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(0o755)
+    (folder / "sum.vpl").write_text(f'connector sums = mqtt(host: "mosquitto")\n{RUNNING_SUM}')
+    project.up(["docker-compose.site.yml"], {"mosquitto", "site"})
+    api = project.api(key=KEYS["admin"])
+    wait_until(lambda: api.get("pipeline-groups/site").json["status"] == "running", 60, "the rule to run")
+
+
 def add_to_sum(project, files, n):
     request = ["mosquitto_rr", "-q", "1", "-t", "sum/in", "-e", "sum/out", "-W", "60", "-m", json.dumps({"n": n})]
     return json.loads(project.compose(files, "exec", "-T", "mosquitto", *request))["sum"]
@@ -183,10 +210,7 @@ def check_state_across_restarts(project, note):
     def add(n):
         return add_to_sum(project, files, n)
 
-    connector = {"name": "sums", "connector_type": "mqtt", "params": {"host": "mosquitto"}}
-    assert project.api().post("connectors", connector).status == 201
-    group = {"name": "sum", "pipelines": [{"name": "p", "source": RUNNING_SUM}]}
-    assert project.api().post("pipeline-groups?wait=9", group).json["status"] == "running"
+    deploy_sum(project)
     note.equal("sum before the restart", add(1), 1)
 
     project.compose(files, "restart")
@@ -212,6 +236,106 @@ def run_tutorial(project, note):
             response,
         )
     assert len(typed) == 2
+
+
+@contextlib.contextmanager
+def counted_traffic(project, note):
+    """Add 1 to the running sum 20 times a second, and check that each sum arrives once and in order."""
+    client, is_done, inputs, sums = new_client("traffic"), threading.Event(), [], []
+
+    def publish():
+        inputs.append(client.publish("sum/in", json.dumps({"n": 1, "seq": len(inputs)}), qos=1))
+
+    def keep_publishing():
+        while not is_done.wait(0.05):
+            publish()
+
+    client.on_message = lambda _client, _data, message: sums.append(json.loads(message.payload)["sum"])
+    client.connect("127.0.0.1", int(project.ports["MQTT_PORT"]))
+    client.subscribe("sum/out", qos=2)
+    client.loop_start()
+    publisher = threading.Thread(target=keep_publishing)
+    publisher.start()
+    try:
+        yield
+        is_done.set()
+        publisher.join()
+        publish()
+        wait_until(lambda: len(sums) >= len(inputs), 180, f"{len(inputs)} sums", every=0.2)
+        note.equal("sums received", len(sums), len(inputs))
+        note.equal("first wrong sums", [pair for pair in enumerate(sums, 1) if pair[0] != pair[1]][:5], [])
+    finally:
+        is_done.set()
+        client.disconnect()
+        client.loop_stop()
+
+
+def guide_blocks(page, heading):
+    section = (ROOT / "docs/operations" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    return re.findall(r"^ *```sh\n(.*?)^ *```$", section, re.M | re.S)
+
+
+class GuideProject(Project):
+    """Runs the commands of the guides. Its images have their own tag, so that an upgrade can replace them."""
+
+    def __init__(self, project, variables):
+        super().__init__(project.name, project.results)
+        self.variables, self.folder = variables, pathlib.Path(tempfile.mkdtemp(dir=self.results))
+        (self.folder / "passphrase").write_text("the passphrase of the Compose suite\n")
+        (self.folder / "passphrase").chmod(0o600)
+        tag = os.environ["PERUN_IMAGE_TAG"]
+        self.environment["PERUN_IMAGE_TAG"] = f"{tag}-upgrade"
+        self.current, self.image = f"perun:{tag}", f"perun:{tag}-upgrade"
+        self.run("docker", "tag", f"perun-mosquitto:{tag}", f"perun-mosquitto:{tag}-upgrade")
+        self.run("docker", "tag", os.environ.get("PERUN_PREVIOUS_IMAGE", self.current), self.image)
+
+    def shell(self, commands):
+        script = f"cd '{self.folder}'; umask 077\n{self.variables}{commands}"
+        script = script.replace("=docker/", f"='{DOCKER}'/").replace("docker compose", os.environ["COMPOSE"])
+        return self.run("timeout", "--foreground", "600", "bash", "-ec", f"exec </dev/null; {script}")
+
+    def build(self):
+        """Replace `docker compose build`, which would compile perun. Return the id of a copy of the current image."""
+        container = self.run("docker", "create", self.current).strip()
+        image = self.run("docker", "commit", container, self.image).strip()
+        self.run("docker", "rm", "-v", container)
+        return image
+
+    def images(self):
+        return {service: c["Image"] for service, c in self.inspect().items() if service != "mosquitto"}
+
+
+def check_upgrades(parent, note, is_site):
+    """Follow the guides under traffic, first to a version with the same format and then past a refused directory."""
+    cluster_variables, site_variables, save = guide_blocks("backup.md", "Back up with Compose")
+    _, upgrade_cluster, upgrade_site = guide_blocks("upgrade.md", "Upgrade with Compose")
+    parent.clear()
+    project = GuideProject(parent, site_variables if is_site else cluster_variables)
+    if is_site:
+        start_site(project)
+    else:
+        project.up(["docker-compose.yml"], CLUSTER)
+        deploy_sum(project)
+    services, api = project.images().keys(), project.api(key=KEYS["admin"] if is_site else None)
+    with counted_traffic(project, note):
+        project.shell(save)
+        image = project.build()
+        project.shell(upgrade_site if is_site else upgrade_cluster)
+        assert project.images() == dict.fromkeys(services, image)
+        wait_until(lambda: api.get("/readyz").status == 200, 60, "the upgraded coordinator", every=0.2)
+
+        project.shell(MAKE_DIRECTORIES_OBSOLETE)
+        advice = '"Upgrade with Compose"'
+        wait_until(lambda: advice in project.shell("docker compose logs $first"), 60, "the refusal", every=0.5)
+        image = project.build()
+        for step in guide_blocks("backup.md", "Restore with Compose"):
+            project.shell(step)
+        assert project.images() == dict.fromkeys(services, image)
+    coordinators, members = 1 if is_site else 3, "docker compose exec -T $first perun get members"
+    wait_until(lambda: project.shell(members).count(" voter") == coordinators, 60, "all voters", every=0.5)
+    note.equal("old directories on the host", len(list(project.folder.glob("old-data/*/node"))), coordinators)
+    note.equal("state resets", api.get("events?kind=state_lost").json["events"], [])
+    project.shell("docker compose down -v -t 5")
 
 
 def check_hardened(project):
@@ -357,17 +481,9 @@ def build(project):
 
     @suite.phase(8, "site: the state survives a new container and a new folder of rules")
     def _(note):
-        def start():
-            shutil.rmtree(folder, ignore_errors=True)
-            folder.mkdir(0o755)
-            (folder / "sum.vpl").write_text(f'connector sums = mqtt(host: "mosquitto")\n{RUNNING_SUM}')
-            project.up(files, {"mosquitto", "site"})
-            api = project.api(key=KEYS["admin"])
-            wait_until(lambda: api.get("pipeline-groups/site").json["status"] == "running", 60, "the rule to run")
-
         project.clear()
-        files, folder = ["docker-compose.site.yml"], project.results / "site"
-        start()
+        files = ["docker-compose.site.yml"]
+        start_site(project)
         note.equal("status without a key", project.api().get("workers").status, 401)
         note.equal("sum at the first start", add_to_sum(project, files, 1), 1)
         container = project.inspect()["site"]["Id"]
@@ -377,9 +493,17 @@ def build(project):
         project.compose(files, "stop", "site")
         note.equal("exit status", project.run("docker", "wait", container), "0\n")
         project.compose(files, "down")
-        start()
+        start_site(project)
         note.equal("sum in the new container", add_to_sum(project, files, 10), 11)
         project.down(note, files)
+
+    @suite.phase(9, "cluster: the guides for upgrades and backups keep every result", "slow")
+    def _(note):
+        check_upgrades(project, note, is_site=False)
+
+    @suite.phase(10, "site: the guides for upgrades and backups keep every result", "slow")
+    def _(note):
+        check_upgrades(project, note, is_site=True)
 
     return suite
 

@@ -2,7 +2,7 @@
 # Tests that each Compose file in docker/ starts, processes events and shuts down cleanly.
 #   --phase N    run only phase 0 and phase N (repeatable)
 #   --no-build   use the existing images
-#   --short      skip the monitoring profile and the interruption test
+#   --short      skip the monitoring profile, the interruption test and the upgrades
 # Set PERUN_COMPOSE to v1, v2 or other to choose the Compose version (see tests/harness/engine.sh).
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)

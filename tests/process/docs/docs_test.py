@@ -155,9 +155,10 @@ TESTED_BY = {
         ],
         "tests/process/docs/tutorial_test.py",
     ),
-    "docs/operations/backup.md": dict.fromkeys(
-        ["Create a backup", "Restore a backup"], "tests/process/cluster/backup_test.py"
-    ),
+    "docs/operations/backup.md": {
+        **dict.fromkeys(["Create a backup", "Restore a backup"], "tests/process/cluster/backup_test.py"),
+        **dict.fromkeys(["Back up with Compose", "Restore with Compose"], "tests/e2e-compose/driver.py"),
+    },
     "docs/operations/cluster.md": dict.fromkeys(["Start a cluster", "Add or remove coordinators"], THIS_FILE),
     "docs/operations/grow.md": dict.fromkeys(
         [
@@ -169,9 +170,10 @@ TESTED_BY = {
         ],
         "tests/process/docs/grow_test.py",
     ),
-    "docs/operations/upgrade.md": dict.fromkeys(
-        ["Upgrade a cluster", "Upgrade a site"], "tests/process/cluster/upgrade_test.py"
-    ),
+    "docs/operations/upgrade.md": {
+        **dict.fromkeys(["Upgrade a cluster", "Upgrade a site"], "tests/process/cluster/upgrade_test.py"),
+        "Upgrade with Compose": "tests/e2e-compose/driver.py",
+    },
     "docs/operations/security.md": {
         "The key of the service": "tests/package/package_test.py",
         **dict.fromkeys(["TLS and mTLS", "Connector secrets"], THIS_FILE),
