@@ -1,5 +1,6 @@
 """Tests the command line and the reports of the drill runner."""
 import json
+import re
 import subprocess
 
 import pytest
@@ -58,12 +59,13 @@ def test_a_report_replaces_the_results_of_its_own_drills(tmp_path):
         return readiness.rows_of(page.read_text())
 
     page = tmp_path / "page.md"
-    page.write_text("| `D-W02` Worker crash | passed | 0 of 5 events lost | 300 | then |\n")
+    page.write_text("| `D-W02` Worker crash | passed | 0 of 5 events lost | 300 | load 1, perun 0.1.0 (abc) |\n")
     rows = run(lost=0, n=300)
     assert (
         "| passed | 0 of 1,000 events lost; elsewhere 1.0 / 1.0 / 1.0 ms | 300 |" in rows["D-W01"]
         and "0 of 5 events lost" in rows["D-W02"]
     )
+    assert re.search(r"These results are from perun 0\.1\.0 and perun [\d.]+\.\n", page.read_text())
     assert "| passed (short run) |" in run(lost=0, n=20)["D-W01"]
     assert (
         "| **failed** | **lost: 3 events**; 3 of 1,000 events lost" in run(lost=3, n=300)["D-W01"]
@@ -95,7 +97,7 @@ def test_the_report_splits_each_failover_into_its_four_parts(tmp_path):
     report.write([drill], tmp_path / "r.json", 1.0)
     written = json.loads((tmp_path / "r.json").read_text())
     assert (written["passed"], written["failed"], written["drills"][0]["seed"]) == (1, 0, 7)
-    assert written["drills"][0]["failover_parts_ms"] == drill.parts and written["machine"]["commit"]
+    assert written["drills"][0]["failover_parts_ms"] == drill.parts and written["machine"]["version"]
     page = (tmp_path / "r.html").read_text()
     assert "Failover, 2 times" in page and "5&ndash;10 ms" in page and "1000&ndash;1500 ms" in page
     assert all(f"</span> {part}</td>" in page for part in report.PARTS)
