@@ -7,9 +7,9 @@
 
 #include "cli/client/discovery.h"
 #include "cli/client/spec_file.h"
-#include "cli/site/run_site.h"
 #include "cli/core/input.h"
 #include "cli/local/program_file.h"
+#include "cli/site/run_site.h"
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"

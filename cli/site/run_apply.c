@@ -4,9 +4,9 @@
 
 #include "cli/client/deployed.h"
 #include "cli/client/history.h"
+#include "cli/local/program_file.h"
 #include "cli/site/reconcile.h"
 #include "cli/site/run_site.h"
-#include "cli/local/program_file.h"
 #include "cli/site/watch.h"
 #include "cli/ui/screen.h"
 #include "common/base/clock.h"

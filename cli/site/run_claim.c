@@ -9,8 +9,8 @@
 #include <uv.h>
 
 #include "cli/client/discovery.h"
-#include "cli/site/run_site.h"
 #include "cli/core/input.h"
+#include "cli/site/run_site.h"
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/base/url.h"

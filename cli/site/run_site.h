@@ -2,8 +2,8 @@
 #pragma once
 
 #include "cli/commands/notifier.h"
-#include "cli/site/run_machine.h"
 #include "cli/core/commands.h"
+#include "cli/site/run_machine.h"
 #include "cli/site/site_guard.h"
 #include "cli/site/supervisor.h"
 
