@@ -91,5 +91,7 @@ def test_the_tutorial_works_as_documented(tmp_path):
 
 
 def test_the_readme_starts_a_site_as_the_tutorial_does():
-    commands = re.findall(r"^((?:perun (?:init|run)|mosquitto_pub) .*?)(?: +#|$)", (ROOT / "README.md").read_text(), re.M)
+    commands = re.findall(
+        r"^((?:perun (?:init|run)|mosquitto_pub) .*?)(?: +#|$)", (ROOT / "README.md").read_text(), re.M
+    )
     assert len(commands) == 3 and all(command + "\n" in TUTORIAL for command in commands)
