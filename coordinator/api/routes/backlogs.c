@@ -106,6 +106,7 @@ static bool check_topics(struct request *req, const struct instance *instance, s
         fix = is_requested ? "First resume it and let it catch up" : "First correct or release it and let it catch up";
     } else if (is_in_outage(req, instance)) {
         text_append_cstr(&backlog, "is waiting for a worker or a connector");
+        fix = "First end the outage and let it catch up";
     } else if (!describe_backlog(req, instance, INPUTS, &backlog)) {
         return false;
     }
