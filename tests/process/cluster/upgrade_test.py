@@ -17,7 +17,8 @@ from tests.upgrade.counters import update_increase
 from tests.upgrade.stopped_cluster import BROKER_PORT, Client, FixedCluster
 from tests.upgrade.stopped_cluster import contents, fixed_ports, perun, refusal, unpack
 
-RELEASE_0_3, LATEST = ROOT / "tests/upgrade/0.3.0", ROOT / "tests/upgrade/0.4.0"
+RELEASE_0_3 = ROOT / "tests/upgrade/0.3.0"
+RECENT = [ROOT / "tests/upgrade" / version for version in ("0.4.0", "0.4.1")]
 CHECKPOINTS = sorted(ROOT.glob("tests/upgrade/*/checkpoints/*.vpl"))
 # The aggregates, operators and window kinds that no release has yet. Empty this set when you add a release's fixtures.
 UNRELEASED = set()
@@ -163,9 +164,10 @@ def test_a_site_of_0_3_continues_from_its_backup_and_its_worker(tmp_path):
             broker.stop()
 
 
-def test_a_cluster_of_the_latest_release_continues_from_its_backup_and_its_workers(tmp_path):
-    sessions = unpack(LATEST / "cluster.tar.xz", tmp_path)
-    scenario = json.loads((LATEST / "cluster.json").read_text())
+@pytest.mark.parametrize("release", RECENT, ids=lambda path: path.name)
+def test_a_cluster_of_a_recent_release_continues_from_its_backup_and_its_workers(tmp_path, release):
+    sessions = unpack(release / "cluster.tar.xz", tmp_path)
+    scenario = json.loads((release / "cluster.json").read_text())
     assert list(tmp_path.glob("w*/*.queue/*"))
     with fixed_ports(), FixedCluster(tmp_path) as cluster:
         for coordinator in cluster.coordinators:
@@ -176,9 +178,10 @@ def test_a_cluster_of_the_latest_release_continues_from_its_backup_and_its_worke
         stopped_cluster.check_continues(cluster, scenario, sessions)
 
 
-def test_a_site_of_the_latest_release_continues_and_accepts_its_join_file(tmp_path):
-    unpack(LATEST / "site.tar.xz", tmp_path)
-    scenario = json.loads((LATEST / "site.json").read_text())
+@pytest.mark.parametrize("release", RECENT, ids=lambda path: path.name)
+def test_a_site_of_a_recent_release_continues_and_accepts_its_join_file(tmp_path, release):
+    unpack(release / "site.tar.xz", tmp_path)
+    scenario = json.loads((release / "site.json").read_text())
     with fixed_ports(), GrownSite(tmp_path) as site:
         site.port = stopped_cluster.SITE_PORT
         broker = Broker(tmp_path, BROKER_PORT).start()
