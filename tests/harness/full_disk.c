@@ -8,6 +8,16 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#define PATH_BYTES 4096
+
+/* `path` must be zeroed. Returns false if the descriptor has no path. */
+static bool find_path(int fd, char path[PATH_BYTES])
+{
+    char link[32];
+    (void)snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    return readlink(link, path, PATH_BYTES - 1) > 0 && path[0] == '/';
+}
+
 /* True if an ancestor of `path` has a trigger file with this suffix. */
 static bool has_trigger(const char *path, const char *suffix)
 {
@@ -22,10 +32,9 @@ static bool has_trigger(const char *path, const char *suffix)
 
 ssize_t write(int fd, const void *data, size_t length)
 {
-    char link[32], path[4096] = "";
+    char path[PATH_BYTES] = "";
     int error = errno;
-    (void)snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
-    bool is_full = readlink(link, path, sizeof path - 1) > 0 && path[0] == '/' && has_trigger(path, ".full");
+    bool is_full = find_path(fd, path) && has_trigger(path, ".full");
     errno = is_full ? ENOSPC : error;
     return is_full ? -1 : syscall(SYS_write, fd, data, length);
 }
@@ -36,4 +45,11 @@ int statvfs(const char *path, struct statvfs *out)
     int rc = real(path, out);
     if (rc == 0 && (has_trigger(path, ".low") || has_trigger(path, ".full"))) out->f_bavail = (1 << 20) / out->f_frsize;
     return rc;
+}
+
+int fstatvfs(int fd, struct statvfs *out)
+{
+    int (*real)(int, struct statvfs *) = dlsym(RTLD_NEXT, "fstatvfs");
+    char path[PATH_BYTES] = "";
+    return find_path(fd, path) && statvfs(path, out) == 0 ? 0 : real(fd, out);
 }

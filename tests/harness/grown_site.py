@@ -29,7 +29,7 @@ class GrownSite(contextlib.ExitStack):
 
     def environment(self, number):
         patient = {"PERUN_TIMEOUT": "60", "PERUN_WAIT": "60", "PERUN_PING_MISSES": str(RELAXED_PINGS[1])}
-        path = f"{os.path.dirname(binary())}:{os.environ['PATH']}"
+        path = f"{os.path.dirname(self.binary)}:{os.environ['PATH']}"
         return {"PATH": path, "HOME": str(self.home(number)), "XDG_CONFIG_HOME": "", **patient}
 
     def shell(self, script, on=1, status=0):

@@ -1,0 +1,113 @@
+"""Provokes the findings and the saved state that the previous release does not have."""
+import json
+
+from tests.harness.certificates import create_ca
+from tests.harness.cluster import binary, pipeline_specs
+from tests.harness.process import wait_until
+from tests.harness.site import rule, sums
+from tests.upgrade.deployments import ADMIN
+
+INPUT = 'stream S = E.from(mq, topic: "in/x")'
+PADDING = " or ".join(f"(zone{n}_celsius > 80 and zone{n}_is_heating)" for n in range(60))
+RULES = {
+    "renamed": INPUT + ".alarm(when: level < 20)",
+    "stuck": 'stream S = E.from(mq, topic: "stuck").alarm(when: leak or smoke)',
+    "dropped": rule("dropped", "dropped"),
+    "invalid": rule("invalid", "invalid"),
+    "limit": rule("limit", "limit"),
+    "paused": rule("paused", "paused/+"),
+    "widened": rule("widened", "retained/+", source="alone"),
+    # The load of a table without rows is repeated.
+    "empty": f'stream Rows = Row.from(mq, topic: "empty/+")\n{INPUT}.lookup(Rows, id: 1).where(Rows.on)',
+    # The expansion of the loops is too large to be stored, so a backup lists this program as exposed.
+    "loop": 'for n in 0..2:\n    connector web{n} = http(url: "http://127.0.0.1:9", token: "secret-{n}")\n'
+    'stream S = E.from(mq, topic: "loop")\n'
+    f"for i in 0..30:\n    stream Hot{{i}} = S.where(id == {{i}}).alarm(when: {PADDING})\n",
+}
+SITE_RULES = {"full": 'connector f = file(path: "files/out")\nstream S = E.from(mq, topic: "full").to(f, payload: seq)'}
+# The words that identify each finding in an item of GET conditions or of `perun doctor`.
+FINDINGS = [
+    ("renamed", "field_mismatch", "degraded", "`level`"),
+    ("stuck", "field_mismatch", "degraded", "without `smoke`"),
+    ("dropped", "inputs_unrouted", "degraded"),
+    ("invalid", "inputs_rejected", "info"),
+    ("limit", "inputs_rejected", "degraded", "too_large"),
+    ("new/paused", "pipeline is paused"),
+    ("refused", "not a regular file"),
+    ("client_certificate_expiring",),
+    ("the coordinators have different API keys",),
+    ("keys_field_unknown",),
+]
+SITE_FINDINGS = [("full", "reserved for the site's state"), ("server_on_member",)]
+
+
+def deploy(cluster, group, rules, query=""):
+    spec = {"pipelines": pipeline_specs(rules)}
+    cluster.api().put(f"pipeline-groups/{group}?wait=0&skip_check=true{query}", spec).require_success()
+
+
+def deploy_credentials(cluster):
+    """These rules have no server, so they never run."""
+    create_ca(cluster.folder)
+    for name, key in ("expiring", cluster.folder / "client.key"), ("refused", "/dev/null"):
+        files = {"cert_file": str(cluster.folder / "client.crt"), "key_file": str(key)}
+        cluster.add_connector(name, "http", {"url": "https://127.0.0.1:9", **files})
+        deploy(cluster, name, {"p": f"stream S = timer(1h).emit(n: 1).to({name})"})
+
+
+def prepare(cluster, traffic):
+    """Deploys and edits the rules, and renames a field while all nodes are stopped."""
+    folder, api = cluster.folder, cluster.api()
+    (folder / "files").mkdir()
+    for directory in folder / "files", *folder.glob("**/.perun/**/worker"):
+        directory.with_suffix(".low").touch()
+    traffic.extra = {"level": 50}
+    traffic.send("retained/a", {"seq": 1}, retain=True)
+    traffic.send("retained/b/c", {"seq": 2}, retain=True)
+    rules = RULES | (SITE_RULES if cluster.is_site else {})
+    deploy(cluster, "new", rules)
+    traffic.wait_group("new")
+    api.post("pipeline-groups/new/pause?pipeline=paused&wait=9").require_success()
+    traffic.send("paused/a", {"seq": 1})
+    traffic.send("paused/b", {"seq": 2})
+    edits = {"paused": rule("paused", "paused/b"), "widened": RULES["widened"].replace("/+", "/#")}
+    deploy(cluster, "new", rules | edits, "&discard_backlog=true")
+    traffic.expect("widened", sums([1, 2]))
+    wait_until(lambda: api.get("pipeline-groups/new").json["rollout"]["state"] == "done", 90, "the edit")
+    traffic.first_results("sum", traffic.count + 300)  # The worker learns that `level` is regular.
+    cluster.shut_down()
+    traffic.extra = {"depth": 50}
+    cluster.write_keys(3, ADMIN, {"key": "v" * 32, "role": "viewer", "expirs": "2001-01-01"})
+    cluster.start_with(binary(), cluster.nodes())
+    deploy_credentials(cluster)
+
+
+def provoke(cluster, traffic):
+    """Waits until all findings are present at once."""
+    expected = FINDINGS + (SITE_FINDINGS if cluster.is_site else [])
+
+    def are_present():
+        found = json.loads(cluster.perun(binary(), "doctor -o json", (0, 1, 2)))["findings"]
+        found += cluster.api().get("conditions").json["conditions"]
+        missing = [words for words in expected if not any(all(w in json.dumps(f) for w in words) for f in found)]
+        if missing:
+            raise ValueError(missing, [f["cause"] for f in found])
+        return True
+
+    traffic.send("stuck", {"leak": True}, *[{"leak": False}] * 10)
+    traffic.send("full", {"seq": 1})
+    traffic.send("dropped", {"event_type": "Other"})
+    traffic.send("limit", {f"f{n}": n for n in range(1100)})
+    traffic.client.publish("invalid", "{", 1)
+    wait_until(are_present, 150, "the findings", every=3)
+
+
+def check_after_rollback(cluster, traffic):
+    """The previous release continues the edited rules, and has written the results that waited for disk space."""
+    cluster.api().post("pipeline-groups/new/resume?pipeline=paused").require_success()
+    traffic.send("paused/b", {"seq": 3})
+    traffic.send("retained/a", {"seq": 3})
+    traffic.expect("paused", sums([2, 3]))
+    traffic.expect("widened", sums([1, 2, 3]))
+    if cluster.is_site:
+        assert (cluster.folder / "files/out").read_text() == "1\n1\n"  # One line for each provoke().

@@ -1,0 +1,111 @@
+"""The rules of the rolling upgrade, their continuous traffic and their oracle."""
+import json
+import threading
+
+from tests.harness.process import wait_until
+from tests.harness.site import Site, rule, sums
+
+HOUR_MS = 3_600_000
+START_MS = 1_609_461_000_000  # 00:30 UTC. Each input is one hour later, and eight inputs are a shift.
+RAIN = [20, 21, 0, 5, 5, 5, 5, 5]  # Restarts, and then rests.
+REFILL = [100, 101, 0, 1, 2, 3, 3, 200]  # Restarts, and then jumps far beyond its old level.
+FACTORS = [3, 5, 7]
+
+
+def timed(name, connector, operators, payload):
+    source = f'stream S = E.from({connector}, topic: "in/x", time: ts)'
+    return f'{source}{operators}.to({connector}, topic: "out/{name}", qos: 2, payload: {payload})'
+
+
+def per_shift(name, operators, payload):
+    return timed(name, "changed", ".partition_by(shift).window(8h)" + operators, payload)
+
+
+# The rules of each connector share a feed. Both versions compute the same results for these.
+SAME = {
+    "alone": rule("alone", source="alone", sink="alone"),
+    "sum": rule("sum"),
+    "table": 'stream Rows = Row.from(mq, topic: "row/+")\nstream S = E.from(mq, topic: "in/x").lookup(Rows, id: seq % 3)'
+    '.to(mq, topic: "out/table", qos: 2, payload: seq * Rows.factor)',
+    "meter": timed("meter", "mq", ".window(8h).aggregate(used: increase(seq * seq))", "used"),
+    "dip": timed(
+        "dip", "mq", ".where(seq % 16 < 12).window(8h).aggregate(n: count()).alarm(when: n < 6)", "[transition, n]"
+    ),
+}
+# A standby of the other version diverges from this feed in every shift.
+DIVERGING = {
+    "neighbor": rule("neighbor", source="changed", sink="changed"),
+    "rain": per_shift("rain", ".aggregate(shift, used: increase(rain))", "[shift, used]"),
+    "refill": per_shift("refill", ".aggregate(shift, used: increase(refill))", "[shift, used]"),
+    "few": per_shift("few", ".aggregate(n: count()).alarm(when: n < 10)", "[key, n]"),
+}
+# The result of each shift in the previous release and in this version.
+CHANGED_RESULTS = {"rain": (1, 1 + 5), "refill": (200 - 100, 1 + 200), "few": (8, 0)}
+
+
+def write_site(folder, broker):
+    folder.mkdir()
+    params = {"url": f"mqtt://127.0.0.1:{broker.port}"}
+    connectors = [{"name": name, "connector_type": "mqtt", "params": params} for name in ("mq", "alone", "changed")]
+    (folder / "connectors.json").write_text(json.dumps({"connectors": connectors}))
+    for name, source in (SAME | DIVERGING).items():
+        (folder / f"{name}.vpl").write_text(source + "\n")
+
+
+def oracle(count):
+    """Returns the results of the first `count` inputs, for the rules on which the versions agree."""
+    shifts = range((count - 1) // 8)
+    return {
+        **{name: sums(range(count)) for name in ("alone", "sum", "neighbor")},
+        "table": [seq * FACTORS[seq % 3] for seq in range(count)],
+        "meter": [(8 * shift + 7) ** 2 - max(8 * shift - 1, 0) ** 2 for shift in shifts],
+        "dip": [["raised", 4] if shift % 2 else ["cleared", 8] for shift in shifts[1:]],
+    }
+
+
+class Traffic(Site):
+    """Publishes about 20 inputs per second. `count` is their number, and `extra` has further fields for them."""
+
+    def __init__(self, cluster, previous):
+        super().__init__(cluster)
+        self.previous, self.count, self.extra = previous, 0, {}
+        self.pause = threading.Lock()  # Holding it suspends the inputs.
+        for number, factor in enumerate(FACTORS):  # The rows are not retained, so they exist only in the state.
+            self.send(f"row/{number}", {"id": number, "factor": factor})
+        self._stopped, self._thread = threading.Event(), threading.Thread(target=self._run)
+        self._thread.start()
+        self.callback(self.stop)
+
+    def _run(self):
+        while not self._stopped.wait(0.05):
+            shift, hour = divmod(self.count, 8)
+            fields = {"shift": shift, "rain": RAIN[hour], "refill": REFILL[hour], **self.extra}
+            with self.pause:
+                self.send("in/x", {"seq": self.count, "ts": START_MS + self.count * HOUR_MS, **fields})
+                self.count += 1
+
+    def stop(self):
+        self._stopped.set()
+        self._thread.join()
+
+    def first_results(self, name, count):
+        wait_until(lambda: len(self.results[name]) >= count, 120, f"{count} results of {name}")
+        return self.results[name][:count]
+
+    def verify(self):
+        """Compares all results so far. A changed rule has exactly one result per shift, which is that of either
+        version. For the next shift, it must be that of the version of the primary."""
+        self.first_results("neighbor", self.count + 1)
+        shift = self.count // 8 + 1
+        for name, expected in oracle(self.count + 1).items():
+            assert self.first_results(name, len(expected)) == expected, name
+        for name, (old, new) in CHANGED_RESULTS.items():
+            shifts, values = zip(*sorted(self.first_results(name, shift + 1)))
+            assert shifts == tuple(range(shift + 1)) and set(values) <= {old, new}, name
+            primary = self.cluster.worker(self.cluster.placements_of("site")[name]["worker_id"])
+            assert values[shift] == (old if primary.binary == self.previous else new), name
+
+    def finish(self):
+        self.stop()
+        for name, expected in oracle(self.count).items():
+            self.expect(name, expected)
