@@ -74,7 +74,7 @@ const examples = (row, i) => html`<details ${i ? '' : html`open`}><summary>First
   ${changedFields(row)}<ol class="examples">${row.examples.map(example)}</ol></details>`;
 
 export const gapNote = g =>
-  `No inputs from ${clock(g.from)} to ${clock(g.to)}: ${g.downtime ? 'the pipeline was down' : 'the history lacks them'}.`;
+  `No inputs from ${clock(g.from)} to ${clock(g.to)}: ${g.downtime ? 'the pipeline was idle or down' : 'the history lacks them'}.`;
 const reportView = r => html`<p>${plural(r.inputs, 'input')} from ${clock(r.from)} to ${clock(r.to)}</p>
   ${r.missing_sources.map(
     s => html`<p class="differs">The new rule reads "${s.reads}" from ${s.connector}, which the history lacks. Its results
