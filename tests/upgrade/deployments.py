@@ -1,5 +1,6 @@
 """A cluster and a grown site whose nodes can change their version. Both run the folder `site` of workload.py."""
 import json
+import re
 import subprocess
 
 from tests.harness.cluster import Cluster
@@ -9,8 +10,8 @@ from tests.harness.preload import full_disk
 from tests.harness.process import wait_until
 
 ADMIN = {"key": "a" * 32, "role": "admin"}
-# Coordinator 1 keeps its whole log, and coordinator 2 always has a recent snapshot.
-SNAPSHOT_ENTRIES = {1: 100000, 2: 4, 3: 100}
+# Coordinator 2 always has a recent snapshot. The others keep their log, unless they receive that snapshot.
+SNAPSHOT_ENTRIES = {1: 100000, 2: 4, 3: 100000}
 
 
 class Deployment(Cluster):
@@ -20,7 +21,7 @@ class Deployment(Cluster):
 
     def __init__(self, folder, release):
         super().__init__(workers=3, key=ADMIN["key"], keep=folder)
-        self.client_flags = []
+        self.client_flags, self.log_entries = [], set()
         for node in self.nodes():
             node.binary = release
         for node in self.coordinators:
@@ -48,7 +49,16 @@ class Deployment(Cluster):
         self.stop_gracefully(self.coordinators)
         self.stop_gracefully(self.workers)
 
+    def collect_log_entries(self):
+        """Adds the commands in the Raft logs of the stopped coordinators to `log_entries`."""
+        for path in [p for c in self.coordinators if not c.is_alive() for p in c.data_dir.glob("raft/log-*")]:
+            log = path.read_bytes()
+            for match in re.finditer(rb'\{"kind":"\w+","at_ms"', log):
+                at = match.start()
+                self.log_entries.add(log[at : at + int.from_bytes(log[at - 8 : at], "little")].decode())
+
     def start_with(self, binary, nodes):
+        self.collect_log_entries()
         for node in nodes:
             node.binary = binary
             node.start()

@@ -55,6 +55,14 @@ def deploy_credentials(cluster):
         deploy(cluster, name, {"p": f"stream S = timer(1h).emit(n: 1).to({name})"})
 
 
+def move_to_field_history(cluster):
+    """A field history stays on its worker, but a site can hand over its pipelines while it stops."""
+    home = cluster.workers[2].id
+    cluster.wait_running(["new/renamed"], timeout=60)
+    if cluster.placements_of("new")["renamed"]["worker_id"] != home:
+        cluster.perun(binary(), f"migrate new/renamed --to {home}")
+
+
 def prepare(cluster, traffic):
     """Deploys and edits the rules, and renames a field while all nodes are stopped."""
     folder, api = cluster.folder, cluster.api()
@@ -74,6 +82,7 @@ def prepare(cluster, traffic):
     deploy(cluster, "new", rules | edits, "&discard_backlog=true")
     traffic.expect("widened", sums([1, 2]))
     wait_until(lambda: api.get("pipeline-groups/new").json["rollout"]["state"] == "done", 90, "the edit")
+    move_to_field_history(cluster)
     traffic.first_results("sum", traffic.count + 300)  # The worker learns that `level` is regular.
     cluster.shut_down()
     traffic.extra = {"depth": 50}
@@ -94,6 +103,7 @@ def provoke(cluster, traffic):
             raise ValueError(missing, [f["cause"] for f in found])
         return True
 
+    move_to_field_history(cluster)
     traffic.send("stuck", {"leak": True}, *[{"leak": False}] * 10)
     traffic.send("full", {"seq": 1})
     traffic.send("dropped", {"event_type": "Other"})

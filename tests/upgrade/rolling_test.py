@@ -99,12 +99,11 @@ def check_commands(cluster, version):
     assert json.loads(cluster.perun(version, "doctor -o json", (0, 1, 2)))["findings"]
 
 
-def check_log_is_readable(data_dir):
+def check_log_is_readable(cluster):
     """A coordinator silently skips an entry that it cannot decode. The route for forwarded commands uses the same
     decoder and returns its result. It reports ERR_FORBIDDEN for a valid command that is never forwarded."""
-    log = b"".join(path.read_bytes() for path in sorted(data_dir.glob("raft/log-*")))
-    starts = [match.start() for match in re.finditer(rb'\{"kind":"\w+","at_ms"', log)]
-    commands = [log[at : at + int.from_bytes(log[at - 8 : at], "little")].decode() for at in starts]
+    cluster.collect_log_entries()
+    commands = sorted(cluster.log_entries)
     assert any('"CLUSTER_CREATED"' in c for c in commands), "the start of the log"
     assert any('"WORKER_LOST"' in c and '"cause":"drain"' in c for c in commands), "a graceful stop"
     unknown = next(c for c in commands if '"inputs_ignored"' in c).replace("inputs_ignored", "unknown")
@@ -186,5 +185,5 @@ def test_results_are_exact_through_an_upgrade_and_a_rollback(tmp_path, kind):
             cluster.shut_down()
             lines = [line for log in tmp_path.glob("*.log") for line in log.read_text().splitlines()]
             assert list(filter(FAULTS.search, lines)) == []
-            check_log_is_readable(cluster.coordinators[0].data_dir)
+            check_log_is_readable(cluster)
             check_restore(tmp_path / "new.backup", traffic, counts)
