@@ -82,19 +82,14 @@ static bool check_table(struct request *req, const struct instance *instance, co
     return backlog.length == 0;
 }
 
-/* True if an outage keeps the instance from reading. A failed instance does not count, because it may need the edit. */
-static bool is_in_outage(const struct request *req, const struct instance *instance)
+/* A failed instance does not count, because it may need the edit. */
+static bool awaits_worker(const struct instance *instance)
 {
-    static const enum condition_type signs[] = {CONDITION_UNPLACED, CONDITION_WAITING_FOR_STATE, CONDITION_RESTORING,
-                                                CONDITION_CONNECTOR_DOWN};
-    struct instance_health health;
-    health_of_instance(backend_control(req->backend), instance, clock_wall_ms(), &health);
-    for (size_t i = 0; instance->has_run && i < ARRAY_COUNT(signs); i++)
-        if (health.conditions[signs[i]].is_present) return true;
-    return false;
+    const struct instance *host = instance_host(instance);
+    return instance->has_run && host->current.worker == NULL && host->status != INSTANCE_FAILED;
 }
 
-/* The broker may hold inputs during a pause or an outage, so both count even without a reported backlog. */
+/* The broker may hold inputs of a pipeline that is paused or has no worker, even without a reported backlog. */
 static bool check_topics(struct request *req, const struct instance *instance, struct text filter)
 {
     OWNED(text_builder) backlog = {0};
@@ -104,9 +99,9 @@ static bool check_topics(struct request *req, const struct instance *instance, s
         bool is_requested = instance_is_pause_requested(instance);
         text_append_cstr(&backlog, is_requested ? "is paused" : "is quarantined");
         fix = is_requested ? "First resume it and let it catch up" : "First correct or release it and let it catch up";
-    } else if (is_in_outage(req, instance)) {
-        text_append_cstr(&backlog, "is waiting for a worker or a connector");
-        fix = "First end the outage and let it catch up";
+    } else if (awaits_worker(instance)) {
+        text_append_cstr(&backlog, "has no worker");
+        fix = "First start its worker and let it catch up";
     } else if (!describe_backlog(req, instance, INPUTS, &backlog)) {
         return false;
     }

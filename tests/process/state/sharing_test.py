@@ -339,21 +339,14 @@ def test_an_edit_drops_the_topics_of_a_paused_rule_only_with_consent(site, neigh
 
 
 @pytest.mark.parametrize("neighbors", ["", "b"], ids=["alone", "shared"])
-def test_an_edit_during_an_outage_does_not_drop_the_inputs_at_the_broker(site, neighbors):
-    def expect_refusal(*conditions):
-        wait_until(lambda: {c["type"] for c in site.placement("a")["conditions"]} & {*conditions}, what="the outage")
-        site.publish(5)
-        refused = site.put("a", rule("a", "other", source="far"))
-        assert refused.status == 409 and "is waiting for a worker or a connector" in refused.json["error"]
-
-    proxy = indirect(site)
-    site.deploy(**{name: rule(name, source="far") for name in "a" + neighbors})
-    proxy.cut()
-    expect_refusal("connector_down")
+def test_an_edit_without_workers_does_not_drop_the_inputs_at_the_broker(site, neighbors):
+    site.deploy("a", *neighbors)
     for worker in site.cluster.workers:
         worker.process.kill()
-    expect_refusal("not_running", "unplaced", "waiting_for_state")
-    proxy.open()
+    wait_until(lambda: len(site.cluster.events_of("worker_lost")) == 2, what="the loss of both workers")
+    site.publish(5)
+    refused = site.put("a", rule("a", "other"))
+    assert refused.status == 409 and "has no worker" in refused.json["error"]
     for worker in site.cluster.workers:
         worker.start()
     site.check("a", *neighbors)
