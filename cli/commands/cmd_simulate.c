@@ -228,7 +228,7 @@ static char *read_start(const char *path)
     FILE *file = path != NULL && stat(path, &status) == 0 && S_ISREG(status.st_mode) ? fopen(path, "re") : NULL;
     if (file == NULL) return NULL;
     char line[1024], start[64] = "";
-    while (fgets(line, sizeof line, file) != NULL) {
+    while (fgets(line, sizeof line, file) != NULL && line[0] != '\0') {
         struct text text = text_trim(text_of(line + (text_starts_with(text_of(line), "\xef\xbb\xbf") ? 3 : 0)));
         if (text.length > 0 && !text_starts_with(text, "#") && !text_starts_with(text, "//")) break;
         const char *flag = text_starts_with(text, SIMULATE_FLAGS_PREFIX) ? strstr(line, " --start") : NULL;
