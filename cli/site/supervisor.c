@@ -52,6 +52,8 @@ static bool is_cluster_problem(const struct supervisor *supervisor, struct text 
     /* A worker changes its coordinator as a matter of routine. */
     if (find(message, " cause=superseded") != NULL || find(message, " cause=moved") != NULL) return false;
     bool is_running = supervisor->is_ready && !supervisor->is_stopping;
+    /* A coordinator that starts may still list the worker's session from before the stop. */
+    if (!is_running && find(message, " cause=coordinator_gone") != NULL) return false;
     return supervisor->is_cluster &&
            (text_starts_with(event, "worker_") || (is_running && text_starts_with(event, "agent_")));
 }
