@@ -1,4 +1,6 @@
 """D-W12: Kill all workers. The broker queues the events, and none may be lost when the first worker returns."""
+import time
+
 from tests.drills.filter_rig import FilterRig
 from tests.drills.rig import HANG_S
 from tests.harness.process import wait_until
@@ -11,6 +13,9 @@ def run(drill):
     with FilterRig(drill) as rig:
         everything = list(range(rig.load.topics))
         for _ in rig.repeat():
+            # A worker that is still draining a backlog has a full window in flight, all of which is redelivered.
+            rig.wait_settled()
+            rig.load.wait_after(everything, time.monotonic_ns())
             for worker in rig.cluster.workers:
                 rig.kill(worker)
             wait_until(
