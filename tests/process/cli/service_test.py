@@ -198,6 +198,8 @@ def test_a_full_disk_at_the_final_snapshot_loses_nothing(tmp_path, plant):
         assert plant.add_one() == 1
         site.api.put("pipeline-groups/g", {"pipelines": [{"name": "p", "source": "stream T = timer(1h)"}]})
         disk = pathlib.Path(f"/proc/{site.pid}/root{tmp_path}/state/coordinator")
+        # The log preallocates a second segment. If that failed on the full disk, its removal would free space.
+        wait_until(lambda: [f.stat().st_size for f in disk.glob("*/log-*")].count(4 << 20) == 4, 60, "the segments")
         subprocess.run(["cp", "/dev/zero", disk / "ballast"], check=False)
         os.kill(site.children()["perun"], signal.SIGTERM)
         assert site.wait_line("status ") == "status 0" and not list(disk.glob("*/*snap*"))
