@@ -245,6 +245,7 @@ def test_single_sign_on_in_a_browser(sign_on, tmp_path):
         page.wait_text("healthy", "h1")
         page.run("location.hash = '#/p/g/p'")
         page.click("[data-operation=pause]")
+        page.click("#sure")
         page.wait_text("paused", ".state")
         assert is_paused() and page.run("sessionStorage.length") == 0
         actors = [event["actor"] for event in cluster.api().get("events").json["events"] if "pause" in event["kind"]]
