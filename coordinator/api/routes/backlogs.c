@@ -17,7 +17,7 @@
 
 /* True if the replicated state suggests a backlog whose size is unknown. Sizes come with heartbeats, so they are
  * missing without a worker and after a restart of the coordinator. The first heartbeats after a takeover omit them. */
-static bool has_unreported_backlog(const struct request *req, const struct instance *instance)
+static bool has_unreported_backlog(const struct request *req, const struct instance *instance, bool counts_outputs)
 {
     static const enum condition_type signs[] = {CONDITION_SINK_BACKLOG, CONDITION_BUFFER_FULL,
                                                 CONDITION_FALLING_BEHIND};
@@ -26,7 +26,7 @@ static bool has_unreported_backlog(const struct request *req, const struct insta
     bool is_new = clock_wall_ms() < instance->assigned_at_ms + REPORT_DELAY_MS;
     for (size_t i = 0; i < ARRAY_COUNT(signs); i++) {
         const struct condition_record *record = health_record(instance, signs[i]);
-        if (record == NULL || !record->is_active) continue;
+        if (record == NULL || !record->is_active || (signs[i] == CONDITION_SINK_BACKLOG && !counts_outputs)) continue;
         if (!has_report || (is_new && record->since_ms < instance->assigned_at_ms)) return true;
     }
     return !has_report && instance_must_pause(instance);
@@ -44,7 +44,7 @@ static bool describe_backlog(struct request *req, const struct instance *instanc
         text_append_format(out, "has a backlog of %" PRIu64 " records", records);
     } else if (is_quarantined && connector == NULL) {
         text_append_cstr(out, "is quarantined and may have a backlog");
-    } else if (has_unreported_backlog(req, instance)) {
+    } else if (has_unreported_backlog(req, instance, connector == NULL || strcmp(connector, INPUTS) != 0)) {
         if (instance->current.worker != NULL && request_left_ms(req) > REPORT_LEFT_MS_MIN) {
             request_restart(req, REPORT_POLL_MS);
             return false;
