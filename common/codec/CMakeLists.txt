@@ -29,8 +29,12 @@ if(PERUN_WITH_SPARKPLUG)
   # touches only files that have changed.
   set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS sparkplug/payload.proto)
   set(generated ${CMAKE_CURRENT_BINARY_DIR}/generated)
+  # Newer versions suggest protoc on every call, but their package does not contain it.
   execute_process(COMMAND ${PROTOC_C} --c_out=${CMAKE_CURRENT_BINARY_DIR} payload.proto
-                  WORKING_DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR}/sparkplug COMMAND_ERROR_IS_FATAL ANY)
+                  WORKING_DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR}/sparkplug RESULT_VARIABLE status ERROR_VARIABLE error)
+  if(NOT status EQUAL 0)
+    message(FATAL_ERROR "protoc-c failed: ${error}")
+  endif()
   foreach(file payload.pb-c.c payload.pb-c.h)
     configure_file(${CMAKE_CURRENT_BINARY_DIR}/${file} ${generated}/${file} COPYONLY)
   endforeach()
