@@ -64,10 +64,15 @@ def restart_all(cluster, traffic, version):
 
 
 def hand_over(cluster, traffic, worker):
+    def arrives(name):
+        """Each migration must complete. It gets another target if the copy diverges before the handover."""
+        cluster.perun(NEW, f"migrate site/{name} --to {worker.id}")
+        return cluster.placements_of("site")[name]["worker_id"] == worker.id
+
     for name in "alone", "sum", "neighbor":
         if cluster.placements_of("site")[name]["worker_id"] == worker.id:
             cluster.perun(NEW, f"migrate site/{name} --to {cluster.workers[1].id}")
-        cluster.perun(NEW, f"migrate site/{name} --to {worker.id}")
+        assert any(arrives(name) for _ in range(1 if name in SAME else 5))
     settle(cluster, traffic, f"handover to {worker.name}")
     assert {placement["worker_id"] for placement in cluster.placements_of("site").values()} == {worker.id}
 
