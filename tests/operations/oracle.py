@@ -157,6 +157,13 @@ class Oracle:
         self.inputs, self.models, self.timers = checkpoint
         for key, model in self.models.items():
             model.restore(before[key], gap_end)
+        for key, replaced in before.items() if self.reloads_table else ():
+            self.models.setdefault(key, KINDS[self.rule.kind].model(key, self)).row = replaced.row
+
+    @property
+    def reloads_table(self):
+        """True if a restore loads the lookup table from a log, which also has the rows since the checkpoint."""
+        return self.rule.source == "jetstream" and "Found" in self.streams
 
     def expect(self, stream, key, result):
         if stream in self.streams:

@@ -232,8 +232,9 @@ def restore(test, random):
         yield from test.deploy(pipeline)
     yield from prepare_reset(test, pipeline)
     test.note(f"restore the checkpoint of {pipeline.name}")
-    # Repeated inputs would be late for a neighbour. The gap ends after the last marker.
-    resumed_at = saved_at if len(pipeline.group.pipelines) == 1 else pipeline.group.inputs
+    # Repeated inputs would be late for a neighbour, and older than reloaded rows. The gap ends after the last marker.
+    may_repeat = len(pipeline.group.pipelines) == 1 and not pipeline.oracle.reloads_table
+    resumed_at = saved_at if may_repeat else pipeline.group.inputs
     gap_end = resumed_at + LATENESS_MS + random.choice([2, 200, 1000])
     pipeline.oracle.restore(expected, gap_end if gap_end > pipeline.group.inputs else None)
     for replica, checkpoint in enumerate(saved):
