@@ -50,6 +50,7 @@ static void remove_group(struct change *change, struct group *group)
 {
     for (uint32_t i = 0; i < group->instances.count; i++)
         instance_remove(change, group->instances.items[i], "its group was deleted");
+    group->instances.count = 0; /* The end of a carrier's migration searches this list for members. */
     for (uint32_t i = 0; i < group->carriers.count; i++)
         instance_remove(change, group->carriers.items[i], "its group was deleted");
     map_remove_cstr(&change->c->groups_by_name, group->name);

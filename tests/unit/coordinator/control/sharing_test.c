@@ -355,6 +355,19 @@ TEST(one_entry_gives_all_members_the_epochs_that_the_standby_has_prepared)
     world_free(&w);
 }
 
+TEST(a_group_can_be_deleted_while_its_feed_fails_over)
+{
+    struct world w;
+    setup(&w, "a=t b=t");
+    CHECK_INT(world_silent(&w, "w1"), 0);
+    CHECK_INT(w.control->migrations_open, 1);
+    struct command *cmd = world_command(&w, COMMAND_GROUP_DELETED);
+    cmd->group_deleted.id = command_text(cmd, text_of(group_of(&w)->id));
+    CHECK_INT(world_apply(&w, cmd), 0);
+    CHECK(w.control->instances.count == 0 && w.control->migrations_open == 0);
+    world_free(&w);
+}
+
 TEST(a_failed_member_retries_in_place_and_its_refused_filter_replaces_no_other)
 {
     struct world w;
