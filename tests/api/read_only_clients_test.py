@@ -3,6 +3,8 @@ import http.client
 import re
 import socket
 
+import pytest
+
 from conftest import assert_error, spec
 from tests.harness.http import Api
 from tests.harness.process import wait_until
@@ -112,14 +114,15 @@ def test_cycle_detection_uses_the_current_connector_addresses(fresh_cluster):
     assert cycles() == cycles() == ["there"]
 
 
-def test_read_flood_does_not_starve_other_clients(keyed_cluster):
+# Each flood has its own coordinator, because the queued requests of one flood would count towards the next.
+@pytest.mark.parametrize("path, key", [("pipeline-groups", "k-view"), ("prometheus", "")])
+def test_read_flood_does_not_starve_other_clients(keyed_cluster, path, key):
     """If one loop iteration served the whole flood, it would delay other requests and heartbeats."""
     coordinator = keyed_cluster.coordinators[0]
     assert coordinator.api.put("pipeline-groups/g?wait=0", group(1000, "stream A = B")).status == 201
-    for path, key in ("pipeline-groups", "k-view"), ("prometheus", ""):
-        sockets = [socket.create_connection(("127.0.0.1", coordinator.port), 60) for _ in range(200)]
-        request = f"GET /api/v1/cluster/{path} HTTP/1.1\r\nhost: c\r\naccept-encoding: gzip\r\nx-api-key: {key}\r\n\r\n"
-        assert served_before_operator(coordinator, sockets, request.encode()) < len(sockets), path
+    sockets = [socket.create_connection(("127.0.0.1", coordinator.port), 60) for _ in range(200)]
+    request = f"GET /api/v1/cluster/{path} HTTP/1.1\r\nhost: c\r\naccept-encoding: gzip\r\nx-api-key: {key}\r\n\r\n"
+    assert served_before_operator(coordinator, sockets, request.encode()) < len(sockets)
     assert Api(coordinator.url, "k-view").get("summary").status == 200
 
 
