@@ -142,8 +142,9 @@ class Oracle:
             ledger.transitions.replaced_at = max(last_input, ledger.transitions.replaced_at)
 
     def reset(self):
-        self.models.clear()
+        before, self.models = self.models, {}
         self.timers.clear()
+        self.reload_rows(before)
 
     def start_generation(self):
         self.models = {key: model.next_generation() for key, model in self.models.items()}
@@ -157,12 +158,15 @@ class Oracle:
         self.inputs, self.models, self.timers = checkpoint
         for key, model in self.models.items():
             model.restore(before[key], gap_end)
+        self.reload_rows(before)
+
+    def reload_rows(self, before):
         for key, replaced in before.items() if self.reloads_table else ():
             self.models.setdefault(key, KINDS[self.rule.kind].model(key, self)).row = replaced.row
 
     @property
     def reloads_table(self):
-        """True if a restore loads the lookup table from a log, which also has the rows since the checkpoint."""
+        """True if a restore or a reset loads the lookup table from a log, which has all earlier rows."""
         return self.rule.source == "jetstream" and "Found" in self.streams
 
     def expect(self, stream, key, result):
