@@ -64,7 +64,7 @@ TEST_EACH_CLIENT(pipeline_reports_an_unreachable_broker_and_recovers)
     rig_open_owner(&rig);
     struct rig_start start = start_of(&broker, 1);
     CHECK_INT(rig_start(&rig, &start), 0);
-    CHECK(rig_until_state(&rig, RUN_STARTING));
+    CHECK(rig_until_error(&rig, "broker 127.0.0.1:"));
     rig_run_ms(&rig, 300);
     CHECK(rig.state == RUN_STARTING && strncmp(rig.error, "broker 127.0.0.1:", 17) == 0);
     broker_restart(&broker);
@@ -162,11 +162,6 @@ TEST_EACH_CLIENT_ALWAYS(old_owner_does_not_reclaim_the_session)
     rig_close(&new);
     broker_destroy(&broker);
 }
-static bool reports_refused(struct rig *rig, void *arg)
-{
-    (void)arg;
-    return strstr(rig->error, "connection refused") != NULL;
-}
 TEST_EACH_CLIENT(pipeline_reconnects_after_a_broker_outage_without_a_coordinator)
 {
     struct broker broker;
@@ -179,7 +174,7 @@ TEST_EACH_CLIENT(pipeline_reconnects_after_a_broker_outage_without_a_coordinator
     host_set_link(rig.host, HOST_LINK_DOWN);
     for (int i = 0; i < 2; i++) {
         broker_stop(&broker);
-        CHECK(rig_until(&rig, reports_refused, NULL));
+        CHECK(rig_until_error(&rig, "connection refused"));
         broker_restart(&broker);
         CHECK(rig_until_state(&rig, RUN_RUNNING));
     }
@@ -538,15 +533,15 @@ TEST_EACH_CLIENT_ALWAYS(update_does_not_wait_for_its_new_broker)
     CHECK(peer_connect(&in, &broker, "t-in") && peer_connect(&out, &broker, "t-out") && peer_subscribe(&out, "out"));
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 2, .source = TWO_BROKERS, .broker = &broker, .sink = &sink}),
               0);
-    CHECK(rig_until_state(&rig, RUN_STARTING) && rig.epoch == 2);
     /* Paho does not report why a connection failed. */
-    CHECK(strstr(rig.error, strcmp(rig_client, "paho") == 0 ? "connect failure" : "connection refused") != NULL);
+    const char *refused = strcmp(rig_client, "paho") == 0 ? "connect failure" : "connection refused";
+    CHECK(rig_until_error(&rig, refused) && rig.state == RUN_STARTING && rig.epoch == 2);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 3, .source = ONE_BROKER, .broker = &broker}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING) && rig.epoch == 3);
     CHECK(is_forwarded(&in, &out, "{\"n\":51}"));
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 4, .source = TWO_BROKERS, .broker = &broker, .sink = &sink}),
               0);
-    CHECK(rig_until_state(&rig, RUN_STARTING));
+    CHECK(rig_until_error(&rig, refused) && rig.state == RUN_STARTING);
     broker_restart(&sink);
     CHECK(rig_until_state(&rig, RUN_RUNNING) && rig.epoch == 4);
     peer_close(&out);

@@ -23,11 +23,6 @@ static bool has_reported_since(struct rig *rig, void *arg)
 {
     return rig->reports != *(uint32_t *)arg;
 }
-static bool is_refused(struct rig *rig, void *arg)
-{
-    (void)arg;
-    return strstr(rig->error, "connection refused") != NULL;
-}
 /* Connects with the pipeline's client id. Returns true once the host reports a status change. */
 static bool take_over_session(struct rig *rig, const struct broker *broker, struct peer *intruder)
 {
@@ -100,7 +95,7 @@ TEST(real_broker_restart_is_not_counted_as_a_takeover)
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     for (int i = 0; i < 3; i++) {
         broker_stop(&broker);
-        CHECK(rig_until(&rig, is_refused, NULL)); /* Wait until a reconnect attempt has failed. */
+        CHECK(rig_until_error(&rig, "connection refused")); /* Wait until a reconnect attempt has failed. */
         broker_restart(&broker);
         CHECK(rig_until(&rig, has_recovered, NULL));
     }

@@ -99,6 +99,14 @@ bool rig_until_state(struct rig *rig, enum run_state state)
 {
     return rig_until(rig, is_in_state, &state);
 }
+static bool has_error(struct rig *rig, void *arg)
+{
+    return strstr(rig->error, arg) != NULL;
+}
+bool rig_until_error(struct rig *rig, const char *text)
+{
+    return rig_until(rig, has_error, (char *)text);
+}
 static bool is_never(struct rig *rig, void *arg)
 {
     (void)rig;

@@ -65,6 +65,8 @@ void rig_close(struct rig *rig);
 bool rig_until(struct rig *rig, bool (*is_done)(struct rig *rig, void *arg), void *arg);
 void rig_run_loop(struct rig *rig, uv_run_mode mode);
 bool rig_until_state(struct rig *rig, enum run_state state);
+/* Runs the loop until the reported error contains `text`. RUN_STARTING can be reported before a connection fails. */
+bool rig_until_error(struct rig *rig, const char *text);
 /* Runs the loop for `ms` milliseconds. Use this to check that something does not happen. */
 void rig_run_ms(struct rig *rig, uint64_t ms);
 

@@ -217,11 +217,6 @@ TEST(qos2_is_downgraded_even_if_the_broker_does_not_announce_its_limit)
         script_broker_close(&script);
     }
 }
-static bool is_not_shared(struct rig *rig, void *arg)
-{
-    (void)arg;
-    return strstr(rig->error, "subscription refused: shared subscriptions not supported") != NULL;
-}
 TEST(unsupported_shared_subscription_is_an_error)
 {
     struct script_broker script;
@@ -233,7 +228,7 @@ TEST(unsupported_shared_subscription_is_an_error)
     struct broker broker = {.port = script.port};
     const char *source = "stream Out = Reading.from(mq, topic: \"in\", share: \"g\").to(mq, topic: \"out\")\n";
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = source, .broker = &broker}), 0);
-    CHECK(rig_until(&rig, is_not_shared, NULL));
+    CHECK(rig_until_error(&rig, "subscription refused: shared subscriptions not supported"));
     rig_close(&rig);
     script_broker_close(&script);
 }
@@ -275,11 +270,6 @@ TEST(inputs_beyond_the_receive_maximum_are_processed_and_counted)
     rig_close(&rig);
     script_broker_close(&script);
 }
-static bool is_silent(struct rig *rig, void *arg)
-{
-    (void)arg;
-    return strstr(rig->error, "no response") != NULL;
-}
 static bool is_epoch_2_running(struct rig *rig, void *arg)
 {
     (void)arg;
@@ -297,14 +287,14 @@ TEST(unresponsive_broker_causes_a_timeout_and_a_reconnect)
     struct rig_start idle = {.epoch = 1, .source = PASS, .broker = &broker, .response_timeout_ms = "300"};
     CHECK_INT(rig_start(&rig, &idle), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
-    CHECK(rig_until(&rig, is_silent, NULL)); /* The connection is idle, so a ping times out. */
+    CHECK(rig_until_error(&rig, "no response")); /* The connection is idle, so a ping times out. */
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     struct rig_start busy = {.epoch = 2, .source = PASS, .broker = &broker, .response_timeout_ms = "300"};
     CHECK_INT(rig_start(&rig, &busy), 0);
     CHECK(rig_until(&rig, is_epoch_2_running, NULL));
     rig.error[0] = '\0';
     CHECK(rig_inject(&rig, "p1", "Reading", "{}")); /* This time, the acknowledgement of a publication times out. */
-    CHECK(rig_until(&rig, is_silent, NULL));
+    CHECK(rig_until_error(&rig, "no response"));
     rig_close(&rig);
     script_broker_close(&script);
 }
@@ -336,11 +326,6 @@ TEST(keepalive_pings_continue_with_a_long_response_timeout)
         script_broker_close(&script);
     }
 }
-static bool has_timed_out(struct rig *rig, void *arg)
-{
-    (void)arg;
-    return strstr(rig->error, "connection timed out") != NULL;
-}
 static bool is_dropping_packets(struct rig *rig, void *arg)
 {
     struct script_broker *script = arg;
@@ -364,7 +349,7 @@ TEST(dead_host_is_detected_before_the_response_timeout)
     atomic_store(&script.should_drop_packets, true);
     CHECK(rig_until(&rig, is_dropping_packets, &script));
     CHECK(rig_inject(&rig, "p1", "Reading", "{}"));
-    CHECK(rig_until(&rig, has_timed_out, NULL));
+    CHECK(rig_until_error(&rig, "connection timed out"));
     /* Close the old connection, because the scripted broker serves only one at a time. */
     atomic_store(&script.should_disconnect, true);
     CHECK(rig_until_state(&rig, RUN_RUNNING));

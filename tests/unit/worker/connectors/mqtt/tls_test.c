@@ -7,10 +7,6 @@
 
 #define PASS "stream Out = Reading.from(mq, topic: \"in\").to(mq, topic: \"out\")\n"
 
-static bool has_error(struct rig *rig, void *arg)
-{
-    return strstr(rig->error, arg) != NULL;
-}
 TEST_EACH_CLIENT_ALWAYS(tls_with_a_password_delivers_every_message_once)
 {
     enum { COUNT = 500 };
@@ -54,7 +50,7 @@ TEST_EACH_CLIENT_ALWAYS(untrusted_broker_certificate_is_rejected)
     rig_open_owner(&rig);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = PASS, .broker = &broker, .ca_file = ca_file}),
               0);
-    CHECK(rig_until(&rig, has_error, error));
+    CHECK(rig_until_error(&rig, error));
     rig_close(&rig);
     broker_destroy(&broker);
     broker_destroy(&other);
@@ -69,7 +65,7 @@ TEST_EACH_CLIENT_ALWAYS(missing_client_certificate_is_reported_as_the_cause)
     rig_open_owner(&rig);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = PASS, .broker = &broker, .ca_file = ca_file}),
               0);
-    CHECK(rig_until(&rig, has_error, error));
+    CHECK(rig_until_error(&rig, error));
     rig_close(&rig);
     broker_destroy(&broker);
 }
@@ -95,10 +91,10 @@ TEST(wrong_password_missing_ca_file_and_plaintext_broker_are_reported)
         rig_start(&rig,
                   &(struct rig_start){.epoch = 2, .source = PASS, .broker = &broker, .ca_file = "/nowhere/ca.pem"}),
         0);
-    CHECK(rig_until(&rig, has_error, missing));
+    CHECK(rig_until_error(&rig, missing));
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 3, .source = PASS, .broker = &plain, .ca_file = ca_file}),
               0);
-    CHECK(rig_until(&rig, has_error, not_tls));
+    CHECK(rig_until_error(&rig, not_tls));
     rig_close(&rig);
     broker_destroy(&broker);
 }
