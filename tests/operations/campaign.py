@@ -335,7 +335,7 @@ class Campaign:
         if now < self.stalls_checked_at_s + 1:
             return
         for pipeline in self.pipelines:
-            if pipeline.group.is_idle or self.is_draining or self.cluster.is_sending_burst():
+            if pipeline.group.is_idle or self.is_draining or self.cluster.is_test_behind():
                 pipeline.explain_silence()
             silence_s = now - min(pipeline.explained_at_s.values())
             if silence_s < 3:

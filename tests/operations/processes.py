@@ -75,9 +75,10 @@ class ProcessCluster(contextlib.ExitStack):
     def publish(self, server, topic, payload, *options):
         self.servers[server].publish(topic, payload, *options)
 
-    def is_sending_burst(self):
-        """True while inputs wait in the test's own connection, which all pipelines share."""
-        return len(self.broker.session.queue) > 1000
+    def is_test_behind(self):
+        """True while inputs or QoS 2 results wait in the test's own MQTT connections, which all pipelines share."""
+        sessions = [server.session for server in self.servers.values() if isinstance(server, MqttServer)]
+        return any(len(session.queue) + len(session.unreleased) > 1000 for session in sessions)
 
     def api(self, node):
         return self.nodes[node].api

@@ -99,8 +99,8 @@ class SimulatedCluster(contextlib.ExitStack):
         while self.time_s < end:
             self._run(max(1, round((end - self.time_s) * 1000)))
 
-    def is_sending_burst(self):
-        return False  # Sending takes no simulated time.
+    def is_test_behind(self):
+        return False  # Sending and receiving take no simulated time.
 
     def request(self, node, method, path, body):
         self.response = None
