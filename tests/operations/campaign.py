@@ -613,6 +613,7 @@ class Campaign:
         for group in self.groups:
             group.publish(group.rule.keys, hot_share=0)
         self.interleave(self.verify())
+        self.interleave(self.wait(lambda: self.cluster.is_test_behind() and "the test's own connection is behind"))
 
     def summary(self):
         pipelines = self.pipeline_named.values()
