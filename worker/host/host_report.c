@@ -95,7 +95,7 @@ static void on_channel_report(struct pipeline_slot *slot, struct runner_report *
     channel->status.is_connected = report->kind == REPORT_READY;
     mem_replace(&channel->status.last_error, error);
     if (slot->runner != report->runner || slot->is_runner_closing) return;
-    if (report->kind == REPORT_SLOW) channel->status.is_worker_independent |= report->is_worker_independent;
+    if (report->kind == REPORT_CATCHING_UP) channel->status.is_worker_independent = true;
     if (report->kind == REPORT_DOWN) {
         channel->status.end = report->end;
         channel->status.is_worker_independent = report->is_worker_independent;
@@ -205,6 +205,7 @@ void host_on_report(struct thread_task *task)
     struct pipeline_slot *slot = report->runner->status.owner;
     switch (report->kind) {
     case REPORT_READY:
+    case REPORT_CATCHING_UP:
     case REPORT_DOWN: on_channel_report(slot, report); break;
     case REPORT_TAKEN_OVER:
     case REPORT_UNREACHABLE:

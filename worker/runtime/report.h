@@ -16,6 +16,7 @@ enum report_kind {
     REPORT_UNREACHABLE, /* The broker is unreachable after the channel's disconnect. */
     REPORT_RECOVERED, /* The channel's broker has been reachable for a while. See runner_await_brokers. */
     REPORT_SLOW, /* The channel's connection attempt has had no response for a while. Sets `text`. */
+    REPORT_CATCHING_UP, /* The channel receives inputs, but is not subscribed yet. `text` replaces its last error. */
     REPORT_DRAINED, /* All broker sessions of the runner are empty. */
     REPORT_RETIRED_FINISHED, /* The session of a retired channel was drained, adopted or abandoned. */
     /* `text` is a traced input as JSON. `number` is 1 if the input was counted as buffered, but its result was filtered

@@ -402,7 +402,7 @@ static void client_drop_link(struct mqtt_client *c)
     c->buffer.skip_bytes = c->buffer.waiting_count = 0;
     c->subscriptions.requests = c->subscriptions.subscribe_id = c->subscriptions.unsubscribe_id = 0;
     c->liveness.is_last_check = false;
-    c->liveness.pings = c->liveness.blocked_pings = 0;
+    c->liveness.pings = c->liveness.blocked_pings = c->liveness.overdue_check_pings = 0;
     c->outputs.deferred_response = (struct publish_response){0};
     c->drain = (struct client_drain){0};
     c->confirmation = (struct client_confirmation){0};
@@ -496,14 +496,14 @@ static uint64_t later_of(uint64_t a, uint64_t b)
 {
     return a > b ? a : b;
 }
-/* Returns the deadline for the broker's response. Any received byte extends it, unless a subscription request is
- * pending. */
+/* Returns the deadline for the broker's response. Any received byte extends it. For a subscription request, this
+ * applies only while the ping of client_check_overdue_request is outstanding. */
 static uint64_t client_response_due_ms(const struct mqtt_client *c)
 {
     if (c->liveness.check_since_ms != 0) return c->liveness.check_since_ms + LIVENESS_TIMEOUT_MS;
-    return (client_awaits_suback(c) ? c->liveness.awaiting_since_ms
-                                    : later_of(c->liveness.awaiting_since_ms, c->liveness.read_ms)) +
-           c->mqtt.response_timeout_ms;
+    uint64_t since_ms = c->liveness.awaiting_since_ms;
+    bool is_fixed = client_awaits_suback(c) && c->liveness.overdue_check_pings == 0;
+    return (is_fixed ? since_ms : later_of(since_ms, c->liveness.read_ms)) + c->mqtt.response_timeout_ms;
 }
 /* Returns the time of the next ping. The broker disconnects a client that is silent for 1.5 keepalive intervals, even
  * if responses are outstanding. Pings also detect a hung broker on an idle connection, since its kernel still
@@ -597,10 +597,23 @@ void client_drain_on_pingresp(struct mqtt_client *c)
     else
         stale_filters_on_queue_end(&c->stale);
 }
+/* Pings once if a SUBACK or UNSUBACK is overdue. On a slow link, that response can be minutes behind the session's
+ * queued inputs. The broker has ignored the request only if the PINGRESP arrives first. */
+static void client_check_overdue_request(struct mqtt_client *c, uint64_t now_ms)
+{
+    uint64_t since_ms = c->liveness.awaiting_since_ms;
+    bool is_overdue = client_awaits_suback(c) && since_ms != 0 && now_ms >= since_ms + c->mqtt.response_timeout_ms;
+    if (!is_overdue || c->liveness.overdue_check_ms > since_ms) return;
+    client_ping(c);
+    c->liveness.overdue_check_ms = now_ms;
+    c->liveness.overdue_check_pings = c->liveness.pings;
+    client_flush(&c->base);
+}
 /* Handles the timer while connected. Checks for overdue responses and sends the pings that are due. */
 static void client_check_deadlines(struct mqtt_client *c)
 {
     uint64_t now_ms = client_now_ms(c);
+    client_check_overdue_request(c, now_ms);
     bool is_late = c->liveness.awaiting_since_ms != 0 && now_ms >= client_response_due_ms(c);
     bool is_read_blocked =
         client_is_read_blocked(c); /* If reading is blocked, the response may be unread in the socket. */

@@ -122,6 +122,8 @@ struct client_liveness { /* Keepalive pings and response timeouts. All times are
     uint64_t read_ms, sent_ms; /* The last read and write. */
     uint64_t awaiting_since_ms; /* Start of the wait for a broker response, or 0 if none is expected. */
     uint64_t check_since_ms; /* Start of the pending liveness check, or 0. */
+    uint64_t overdue_check_ms; /* Time of the last ping for an overdue subscription request. */
+    uint32_t overdue_check_pings; /* Outstanding PINGRESPs, up to and including that of `overdue_check_ms`. */
     bool is_last_check; /* A response is overdue. The socket is read once more before timing out. */
     uint64_t timer_ms; /* Time at which `timer` fires while connected. */
     uv_timer_t timer; /* Also limits the time for connecting and closing. */

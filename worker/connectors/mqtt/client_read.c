@@ -496,6 +496,7 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
         return is_up && mqtt_ack_read(body, false, &id, &code) == 0 ? client_take_unsuback(c, id, body) : ERR_PROTOCOL;
     case MQTT_PINGRESP:
         c->liveness.blocked_pings -= c->liveness.blocked_pings > 0;
+        c->liveness.overdue_check_pings -= c->liveness.overdue_check_pings > 0;
         if (c->liveness.pings > 0 && --c->liveness.pings == 0) publish_limits_on_pingresp(&c->publish_limits);
         client_settle_deferred(c);
         /* While paused, the buffer may still contain redelivered inputs. */

@@ -98,6 +98,7 @@ void channel_on_message(void *self, const struct connection_message *message)
     if (message->received_ns != channel->data->received_ns || channel->data->listening.observed == PIPELINE_QUIET) {
         channel->data->received_ns = message->received_ns;
         channel->data->received_wall_ms = listening_on_input(channel);
+        if (UNLIKELY(channel->data->phase == CHANNEL_SUBSCRIBING)) channel_on_early_input(channel);
     }
     if (is_live(channel, message))
         atomic_store_explicit(&channel->shared.last_message_wall_ms, channel->data->received_wall_ms,

@@ -52,7 +52,8 @@ static bool is_worker_independent(const struct channel *channel, enum connection
 static void channel_report(struct channel *channel, enum report_kind kind, enum connection_end end, const char *text)
 {
     char **error = &channel->data->health.error;
-    if (kind == REPORT_READY || kind == REPORT_DOWN || (kind == REPORT_SLOW && *error == NULL))
+    if (kind == REPORT_READY || kind == REPORT_DOWN || kind == REPORT_CATCHING_UP ||
+        (kind == REPORT_SLOW && *error == NULL))
         mem_replace(error, kind == REPORT_READY ? NULL : text);
     struct runner_report *report = mem_zalloc(sizeof *report);
     report->is_worker_independent = is_worker_independent(channel, end);
@@ -97,16 +98,32 @@ static void channel_connect(struct connect_permit *permit)
         channel_on_ended(channel, CONNECTION_REFUSED, text_builder_cstr(&why));
     arm_timer(channel->runner);
 }
+/* A session's queued messages can delay on_subscribed for minutes. They prove that the broker is reachable, so other
+ * attempts need not wait, and the error of an earlier attempt must not make the coordinator move the pipeline. */
+static void channel_begin_catch_up(struct channel *channel)
+{
+    connect_permit_release(channel->runner->thread, &channel->data->permit);
+    if (channel->data->health.error == NULL) return;
+    OWNED(text_builder) why = {0};
+    text_append_format(&why, "connector %s: connected again, and still receiving the queued inputs", channel->name);
+    channel_report(channel, REPORT_CATCHING_UP, CONNECTION_LOST, text_builder_cstr(&why));
+}
+void channel_on_early_input(struct channel *channel)
+{
+    if (!channel->data->permit.is_granted || channel->data->slow_at_ms != 0) return;
+    /* channel_check_slow ran before the first input of this attempt, so run it again. */
+    channel->data->slow_at_ms = uv_now(&channel->runner->thread->loop);
+    arm_timer(channel->runner);
+}
 static void channel_check_slow(struct channel *channel, uint64_t now_ms)
 {
     if (channel->data->slow_at_ms == 0 || channel->data->slow_at_ms > now_ms) return;
-    /* A session's messages can arrive before on_subscribed. One message proves that the broker is reachable, so a later
-     * pause must not make the coordinator move the pipeline. The connector's response_timeout_ms still limits the wait.
-     */
     uint64_t attempt_started_ms = channel->data->slow_at_ms - SLOW_MS - channel->class->connect_delay_ms;
     channel->data->slow_at_ms = 0;
-    if (channel->data->phase == CHANNEL_SUBSCRIBING && channel->data->received_ns / 1000000u >= attempt_started_ms)
+    if (channel->data->phase == CHANNEL_SUBSCRIBING && channel->data->received_ns / 1000000u >= attempt_started_ms) {
+        channel_begin_catch_up(channel);
         return;
+    }
     if (channel->data->phase != CHANNEL_CONNECTING && channel->data->phase != CHANNEL_SUBSCRIBING) return;
     if (channel->data->connection->is_negotiating) return;
     if (channel->class->is_pool_responsive != NULL && channel->class->is_pool_responsive(channel->data->connection)) {

@@ -131,6 +131,7 @@ void channel_continue(struct channel *channel); /* Reports a connection that an 
 void runner_open_retired(struct runner *runner);
 void channel_report_if_finished(struct channel *channel); /* Reports a retired channel that is no longer needed. */
 void channel_on_connected(void *self, bool has_session);
+void channel_on_early_input(struct channel *channel); /* Call for each batch of inputs during CHANNEL_SUBSCRIBING. */
 void channel_subscribe(struct channel *channel);
 bool channel_on_filter_refused(void *self, size_t index, const char *reason);
 void channel_on_subscribed(struct channel *channel, int result, const char *reason);

@@ -1,0 +1,99 @@
+"""Tests subscription requests whose responses are late while inputs arrive."""
+import contextlib
+import socket
+import time
+
+import pytest
+
+from tests.harness.broker import Bridge
+from tests.harness.cluster import Cluster
+from tests.harness.load import Source
+from tests.harness.process import wait_until
+from tests.harness.stateful import SUMS, Results, deploy, pair, wait_in_sync, with_state_dirs
+from tests.harness.strict_proxy import PUBLISH, SUBACK, read_packets
+
+TIMED_OUT = "the subscription request timed out"
+CATCHING_UP = "still receiving the queued inputs"
+CONNECTS_MAX = 16  # DATA_THREAD_CONNECTS_MAX
+
+
+class SlowLink(Bridge):
+    """Delays each input, and loses the next `lost_subacks` SUBACKs."""
+
+    delay_s, lost_subacks = 0, 0
+
+    def _forward(self, source, sink, is_to_target):
+        if is_to_target:
+            super()._forward(source, sink, is_to_target)
+            return
+        with contextlib.suppress(OSError):
+            for head, body in read_packets(source):
+                if head[0] >> 4 == PUBLISH:
+                    time.sleep(self.delay_s)
+                if head[0] >> 4 == SUBACK and self.lost_subacks > 0:
+                    self.lost_subacks -= 1
+                else:
+                    sink.sendall(head + body)
+            sink.shutdown(socket.SHUT_RDWR)
+
+
+@pytest.fixture
+def rig(tmp_path):
+    """A running sum with a standby."""
+    with with_state_dirs(Cluster(coordinators=1, workers=2, worker_flags=["--no-broker-stats"]), tmp_path) as cluster:
+        link = SlowLink(cluster.broker.port).open()
+        deploy(cluster, SUMS.replace('fives")', 'fives", qos: 2)'), {"port": str(link.port)})
+        results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"])
+        yield cluster, link, source, results
+        source.close()
+        results.close()
+        link.cut()
+
+
+def check_sums(source, results):
+    assert results.wait_distinct(source.sent, silent_s=60)
+    assert results.results["out/fives"] == [{"seq": n, "sum": n * (n + 1) // 2} for n in range(source.sent)]
+
+
+def count_lines(cluster, *texts):
+    return sum(all(text in line for text in texts) for worker in cluster.workers for line in worker.process.lines)
+
+
+def queue_inputs(link, source, count, delay_s):
+    link.cut()
+    source.publish(count).wait_acked()
+    link.delay_s = delay_s
+    link.open()
+
+
+def test_a_backlog_ahead_of_the_suback_causes_no_timeout_and_no_move(rig):
+    """The backlog takes three response timeouts."""
+    cluster, link, source, results = rig
+    workers = pair(cluster)
+    queue_inputs(link, source, 150, 0.1)
+    check_sums(source, results)
+    assert count_lines(cluster, TIMED_OUT) == 0 and pair(cluster) == workers
+
+
+def test_a_lost_suback_times_out_although_inputs_arrive(rig):
+    cluster, link, source, results = rig
+    wait_in_sync(cluster)
+    link.lost_subacks = 1
+    queue_inputs(link, source, 1, 0)
+    source.start(20)
+    wait_until(lambda: count_lines(cluster, TIMED_OUT), 60, "a timeout")
+    source.stop()
+    check_sums(source, results)
+
+
+@pytest.mark.parametrize("delay_s", [0.2, 1.5])  # The first input arrives before or after the check for slow attempts.
+def test_backlogs_do_not_block_other_connection_attempts(delay_s):
+    with Cluster(coordinators=1, workers=1, worker_flags=["--no-broker-stats", "--threads", "1"]) as cluster:
+        link, source = SlowLink(cluster.broker.port).open(), Source(cluster.broker.port, ["in/0"])
+        cluster.add_mqtt_connector(port=str(link.port))
+        for i in range(CONNECTS_MAX + 1):
+            cluster.deploy(f"g{i}", {"p": SUMS})
+        queue_inputs(link, source, 1000, delay_s)
+        wait_until(lambda: count_lines(cluster, "connector_state", CATCHING_UP) > CONNECTS_MAX, 60, "every pipeline")
+        source.close()
+        link.cut()
