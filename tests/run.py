@@ -22,8 +22,8 @@ suites (BUILD:SUITE selects a build, as in asan:unit):
   demo     the demo of ./demo.sh
   e2e      clusters of containers; requires Docker
 
-A run has three stages that never overlap: builds, CPU-bound tests and cluster tests. Clusters run on real time and
-miss their deadlines if they compete with a compiler for the CPU or the disk.
+A run has four stages that never overlap: builds, CPU-bound tests, exclusive tests and cluster tests. Clusters run on
+real time and miss their deadlines if they compete with a compiler for the CPU or the disk. Exclusive tests run alone.
 """
 import argparse
 import dataclasses
@@ -89,6 +89,9 @@ CORE_FILES = {
 }
 THREADED_UNITS = ["unit_worker_host", "unit_worker_connectors", "unit_worker_connectors_mqtt"]
 NETWORK_UNITS = [*THREADED_UNITS, "unit_worker_agent", "unit_worker_api", "unit_raft", "unit_common_net"]
+# These drills have enough faults to enforce the mean number of QoS 1 duplicates. That number grows with the latency of
+# acknowledgements, and so with the load of other tests.
+EXCLUSIVE_DRILLS = ["D-W02", "D-W12"]
 
 # Sanitizers are slow, so their builds run fewer repetitions.
 BUILD_ENVIRONMENT = {"asan": {"SIM_SEEDS": "6", "PERUN_WITH_SANITIZERS": "1"}, "tsan": {"SIM_SEEDS": "6"}}
@@ -126,6 +129,7 @@ class Job:
     commands: dict  # title -> argv
     targets: list  # CMake targets that the commands require
     is_cpu_bound: bool = False
+    is_exclusive: bool = False
 
 
 def pytest_command(path):
@@ -230,7 +234,12 @@ def suite_jobs(suite, build):
         case "process":
             return pytest_jobs(suite, build, TESTS.glob("process/*/*_test.py"))
         case "drills":
-            return [Job(suite, build, {suite: [TESTS / "drills/run", "quick"]}, ["perun", "bench_load"])]
+            quick, targets = [TESTS / "drills/run", "quick"], ["perun", "bench_load"]
+            exclusive = [*quick, *EXCLUSIVE_DRILLS, "--json", ROOT / "build/drills-report/exclusive.json"]
+            return [
+                Job(suite, build, {"drills, exclusive": exclusive}, targets, is_exclusive=True),
+                Job(suite, build, {suite: [*quick, "--without", *EXCLUSIVE_DRILLS]}, targets),
+            ]
         case "ops":
             run = TESTS / "operations/run"
             # Together, the seeds 2, 3 and 6 draw every step of damage.py, and all of changes.py but mistype_connector.
@@ -407,7 +416,9 @@ class Runner:
             if targets and not self.build(build, targets):
                 jobs = [job for job in jobs if job.build != build or not job.targets]
         self.run_stage("CPU-bound tests", [job for job in jobs if job.is_cpu_bound], CPU_COUNT)
-        self.run_stage("cluster tests", [job for job in jobs if not job.is_cpu_bound], cluster_parallelism)
+        self.run_stage("exclusive tests", [job for job in jobs if job.is_exclusive], 1)
+        others = [job for job in jobs if not job.is_cpu_bound and not job.is_exclusive]
+        self.run_stage("cluster tests", others, cluster_parallelism)
 
     def print_reasons(self):
         """Lists the skips and failures at the end of the run, where a truncated log still shows them."""
