@@ -7,6 +7,7 @@
 
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "common/model/condition.h"
 #include "worker/runtime/feed/fed_channel.h"
 #include "worker/runtime/feed/feed_data.h"
 #include "worker/runtime/feed/takeover.h"
@@ -27,6 +28,7 @@
 #define CLOSE_TIMEOUT_MS 2000u
 /* An unresponsive name server or broker is reported after this time, before the attempt times out. */
 #define SLOW_MS 1000u
+#define CATCH_UP_MS 5000u /* A shorter catch-up is part of a normal start, and is not reported. */
 #define RETRY_FIRST_MS 100u
 #define RETRY_MAX_MS 5000u
 /* Maximum backoff of the circuit breaker's probe. Bounds the recovery time after an outage. */
@@ -99,13 +101,18 @@ static void channel_connect(struct connect_permit *permit)
     arm_timer(channel->runner);
 }
 /* A session's queued messages can delay on_subscribed for minutes. They prove that the broker is reachable, so other
- * attempts need not wait, and the error of an earlier attempt must not make the coordinator move the pipeline. */
-static void channel_begin_catch_up(struct channel *channel)
+ * attempts need not wait. The report makes the coordinator assign a standby, and keeps it from moving the pipeline
+ * because of an earlier error or a start timeout. */
+static void channel_check_catch_up(struct channel *channel, uint64_t now_ms)
 {
+    uint64_t due_ms = channel->data->takeover.up_ms + CATCH_UP_MS;
     connect_permit_release(channel->runner->thread, &channel->data->permit);
-    if (channel->data->health.error == NULL) return;
+    if (channel->data->health.error == NULL && now_ms < due_ms) {
+        channel->data->slow_at_ms = due_ms;
+        return;
+    }
     OWNED(text_builder) why = {0};
-    text_append_format(&why, "connector %s: connected again, and still receiving the queued inputs", channel->name);
+    text_append_format(&why, "connector %s: connected again, and " CONDITION_CATCHING_UP, channel->name);
     channel_report(channel, REPORT_CATCHING_UP, CONNECTION_LOST, text_builder_cstr(&why));
 }
 void channel_on_early_input(struct channel *channel)
@@ -118,10 +125,10 @@ void channel_on_early_input(struct channel *channel)
 static void channel_check_slow(struct channel *channel, uint64_t now_ms)
 {
     if (channel->data->slow_at_ms == 0 || channel->data->slow_at_ms > now_ms) return;
-    uint64_t attempt_started_ms = channel->data->slow_at_ms - SLOW_MS - channel->class->connect_delay_ms;
+    bool has_received = channel->data->received_ns / 1000000u >= channel->data->takeover.up_ms;
     channel->data->slow_at_ms = 0;
-    if (channel->data->phase == CHANNEL_SUBSCRIBING && channel->data->received_ns / 1000000u >= attempt_started_ms) {
-        channel_begin_catch_up(channel);
+    if (channel->data->phase == CHANNEL_SUBSCRIBING && has_received) {
+        channel_check_catch_up(channel, now_ms);
         return;
     }
     if (channel->data->phase != CHANNEL_CONNECTING && channel->data->phase != CHANNEL_SUBSCRIBING) return;
