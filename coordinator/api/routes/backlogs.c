@@ -32,6 +32,14 @@ static bool has_unreported_backlog(const struct request *req, const struct insta
     return !has_report && instance_must_pause(instance);
 }
 
+/* Restarts the request after a delay. Returns false instead if its deadline is too close. */
+static bool wait_for_report(struct request *req)
+{
+    if (request_left_ms(req) <= REPORT_LEFT_MS_MIN) return false;
+    request_restart(req, REPORT_POLL_MS);
+    return true;
+}
+
 /* Describes the instance's backlog for `connector`, or all its backlogs if that is NULL. Appends nothing if there is
  * none. Returns false after restarting the request to wait for a report. */
 static bool describe_backlog(struct request *req, const struct instance *instance, const char *connector,
@@ -45,10 +53,7 @@ static bool describe_backlog(struct request *req, const struct instance *instanc
     } else if (is_quarantined && connector == NULL) {
         text_append_cstr(out, "is quarantined and may have a backlog");
     } else if (has_unreported_backlog(req, instance, connector == NULL || strcmp(connector, INPUTS) != 0)) {
-        if (instance->current.worker != NULL && request_left_ms(req) > REPORT_LEFT_MS_MIN) {
-            request_restart(req, REPORT_POLL_MS);
-            return false;
-        }
+        if (instance->current.worker != NULL && wait_for_report(req)) return false;
         text_append_cstr(out, "has no report from a worker and may have a backlog");
     }
     return true;
@@ -82,18 +87,30 @@ static bool check_table(struct request *req, const struct instance *instance, co
     return backlog.length == 0;
 }
 
-/* A failed instance does not count, because it may need the edit. */
+/* An instance that failed with an error of its own has a retry time. It does not count, as it may need the edit. */
 static bool awaits_worker(const struct instance *instance)
 {
     const struct instance *host = instance_host(instance);
-    return instance->has_run && host->current.worker == NULL && host->status != INSTANCE_FAILED;
+    const struct worker *worker = instance_next(host)->worker;
+    if (!instance->has_run) return false;
+    if (host->status == INSTANCE_FAILED) return host->retry_at_ms == 0;
+    return host->status == INSTANCE_WAITING_FOR_STATE || worker == NULL || worker_is_lost(worker);
 }
 
-/* The broker may hold inputs of a pipeline that is paused or has no worker, even without a reported backlog. */
+/* True if the instance starts again, and has reported neither success nor an error yet. */
+static bool is_restarting(const struct instance *instance)
+{
+    bool is_unsettled = instance->status == INSTANCE_DEPLOYING || instance->status == INSTANCE_MIGRATING;
+    return instance->has_run && is_unsettled && !instance_is_running(instance) && instance_error(instance) == NULL;
+}
+
+/* The broker may hold inputs of a pipeline that is not running, even without a reported backlog. */
 static bool check_topics(struct request *req, const struct instance *instance, struct text filter)
 {
     OWNED(text_builder) backlog = {0};
-    const char *fix = instance_error(instance) == NULL ? "Let it catch up" : "Fix its error and let it catch up";
+    const char *error = instance_error(instance);
+    bool is_catching_up = error != NULL && strstr(error, CONDITION_CATCHING_UP) != NULL;
+    const char *fix = error == NULL || is_catching_up ? "Let it catch up" : "Fix its error and let it catch up";
     if (!instance->has_run && !instance_host(instance)->has_run) return true;
     if (instance_must_pause(instance)) {
         bool is_requested = instance_is_pause_requested(instance);
@@ -102,6 +119,11 @@ static bool check_topics(struct request *req, const struct instance *instance, s
     } else if (awaits_worker(instance)) {
         text_append_cstr(&backlog, "has no worker");
         fix = "First start its worker and let it catch up";
+    } else if (is_restarting(instance)) {
+        if (wait_for_report(req)) return false;
+        text_append_cstr(&backlog, "is still starting");
+    } else if (is_catching_up) {
+        text_append_cstr(&backlog, "is " CONDITION_CATCHING_UP);
     } else if (!describe_backlog(req, instance, INPUTS, &backlog)) {
         return false;
     }

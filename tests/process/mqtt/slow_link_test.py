@@ -9,6 +9,7 @@ from tests.harness.broker import Bridge
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import wait_until
+from tests.harness.site import Site, rule
 from tests.harness.stateful import SUMS, Results, deploy, pair, wait_in_sync, with_state_dirs
 from tests.harness.strict_proxy import PUBLISH, SUBACK, read_packets
 
@@ -73,6 +74,45 @@ def test_a_backlog_ahead_of_the_suback_causes_no_timeout_and_no_move(rig):
     queue_inputs(link, source, 150, 0.1)
     check_sums(source, results)
     assert count_lines(cluster, TIMED_OUT) == 0 and pair(cluster) == workers
+
+
+@pytest.fixture(params=["a", "ab"], ids=["alone", "shared"])
+def restarted(request, tmp_path):
+    """Rules whose workers have restarted. The backlog lasts until the test removes the link's delay."""
+    cluster = with_state_dirs(Cluster(coordinators=1, workers=2, worker_flags=["--no-broker-stats"]), tmp_path)
+    with cluster, Site(cluster) as site:
+        link = SlowLink(cluster.broker.port).open()
+        site.callback(link.cut)
+        cluster.add_mqtt_connector(port=str(link.port))
+        site.deploy(*request.param)
+        link.delay_s = 0.2
+        site.publish(600)
+        site.restart_workers()
+        yield site, link, request.param
+
+
+def test_a_rule_that_starts_with_a_backlog_gets_a_standby(restarted):
+    site, link, names = restarted
+    wait_until(lambda: CATCHING_UP in str(site.placement("a")["error"]), what="the catch-up")
+    wait_in_sync(site.cluster, "a")
+    site.cluster.worker(site.placement("a")["worker_id"]).kill()
+    link.delay_s = 0
+    site.check(*names)
+
+
+def test_an_edit_does_not_drop_the_backlog_of_a_rule_that_starts(restarted):
+    """Repeats the edit, as `perun run --watch` does."""
+
+    def refusal():
+        refused = site.put("a", rule("a", "other"), "wait=0&skip_check=true")
+        assert refused.status == 409
+        return refused.json["error"]
+
+    site, link, names = restarted
+    wait_until(lambda: site.placement("a")["status"] != "Running", what="the loss of the primary")
+    wait_until(lambda: CATCHING_UP in refusal(), what="the catch-up")
+    link.delay_s = 0
+    site.check(*names)
 
 
 def test_a_lost_suback_times_out_although_inputs_arrive(rig):

@@ -338,18 +338,31 @@ def test_an_edit_drops_the_topics_of_a_paused_rule_only_with_consent(site, neigh
     site.expect("a", sums(range(6)))
 
 
-@pytest.mark.parametrize("neighbors", ["", "b"], ids=["alone", "shared"])
-def test_an_edit_without_workers_does_not_drop_the_inputs_at_the_broker(site, neighbors):
-    site.deploy("a", *neighbors)
-    for worker in site.cluster.workers:
-        worker.process.kill()
-    wait_until(lambda: len(site.cluster.events_of("worker_lost")) == 2, what="the loss of both workers")
+def check_edit_without_workers(site, is_primary_last):
+    primary = site.placement("a")["worker_id"]
+    workers = sorted(site.cluster.workers, key=lambda worker: (worker.id == primary) == is_primary_last)
+    for count, worker in enumerate(workers, 1):
+        worker.kill()
+        wait_until(lambda n=count: len(site.cluster.events_of("worker_lost")) >= n, what=f"the loss of {worker.id}")
     site.publish(5)
     refused = site.put("a", rule("a", "other"))
     assert refused.status == 409 and "has no worker" in refused.json["error"]
-    for worker in site.cluster.workers:
+    for worker in workers:
         worker.start()
+
+
+@pytest.mark.parametrize("is_primary_last", [False, True])
+@pytest.mark.parametrize("neighbors", ["", "b"], ids=["alone", "shared"])
+def test_an_edit_without_workers_does_not_drop_the_inputs_at_the_broker(site, neighbors, is_primary_last):
+    site.deploy("a", *neighbors)
+    check_edit_without_workers(site, is_primary_last)
     site.check("a", *neighbors)
+
+
+def test_an_edit_without_workers_does_not_drop_the_inputs_of_a_direct_rule(site):
+    site.cluster.deploy("g", {"a": 'stream S = E.from(mq, topic: "in/x").to(mq, topic: "out/a", payload: [seq])'})
+    check_edit_without_workers(site, is_primary_last=True)
+    site.expect("a", [[seq] for seq in range(5)])
 
 
 def test_undoing_a_refused_wider_filter_keeps_the_queued_inputs(site):
