@@ -8,7 +8,9 @@
 
 /* Starts the reason for a state reset that is the expected effect of an update. */
 #define CONDITION_UPDATE_PREFIX "the update changed "
-/* Part of the error of a pipeline whose subscription is confirmed only after the inputs that its broker has queued. */
+/* These end a pipeline's error while its connection attempt is still in progress. Coordinators recognize them in the
+ * reports of workers, so the texts must not change between versions. */
+#define CONDITION_CONNECTING "no response yet"
 #define CONDITION_CATCHING_UP "still receiving the queued inputs"
 /* Starts the reason for a wait or a state reset that is the expected effect of a restore. */
 #define CONDITION_RESTORE_PREFIX "the backup was restored; "

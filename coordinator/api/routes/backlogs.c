@@ -7,12 +7,14 @@
 #include "common/catalog/connector_type.h"
 #include "coordinator/api/handler.h"
 #include "coordinator/api/routes/alarms.h"
+#include "coordinator/control/plan/liveness.h"
 #include "coordinator/control/state/health.h"
 #include "coordinator/sessions/telemetry.h"
 
 #define REPORT_DELAY_MS 7000u /* The time in which a new assignment reports its backlogs, with default heartbeats. */
 #define REPORT_POLL_MS 200u
 #define REPORT_LEFT_MS_MIN 2000u /* A request waits for such a report while this much time is left. */
+#define DIRECT_CATCH_UP_MS 3000u /* Enough for 1,000 queued inputs at a round-trip time of 50 ms. */
 #define INPUTS "" /* The connector of a backlog of inputs. */
 
 /* True if the replicated state suggests a backlog whose size is unknown. Sizes come with heartbeats, so they are
@@ -97,20 +99,43 @@ static bool awaits_worker(const struct instance *instance)
     return host->status == INSTANCE_WAITING_FOR_STATE || worker == NULL || worker_is_lost(worker);
 }
 
-/* True if the instance starts again, and has reported neither success nor an error yet. */
-static bool is_restarting(const struct instance *instance)
+/* True if the instance starts again and has neither succeeded nor failed yet. After a restart of the coordinator, this
+ * includes every instance whose worker has not reconnected. */
+static bool is_restarting(const struct request *req, const struct instance *instance)
 {
+    const struct worker *worker = instance_next(instance_host(instance))->worker;
+    const char *error = instance_error(instance);
+    if (!instance->has_run || worker == NULL) return false;
+    if (error != NULL) return text_ends_with(text_of(error), CONDITION_CONNECTING);
+    const struct liveness_session *session =
+        liveness_session(req->backend->liveness(req->backend->self), worker->session);
+    if (session == NULL || session->holding != LIVENESS_HELD) return true;
+    /* A direct pipeline takes few inputs at a time, so it runs before it has emptied the broker's queue. */
+    if (instance->status == INSTANCE_RUNNING)
+        return !instance_has_feed(instance) && clock_wall_ms() - instance->since_ms < DIRECT_CATCH_UP_MS;
     bool is_unsettled = instance->status == INSTANCE_DEPLOYING || instance->status == INSTANCE_MIGRATING;
-    return instance->has_run && is_unsettled && !instance_is_running(instance) && instance_error(instance) == NULL;
+    return is_unsettled && !instance_is_running(instance);
+}
+
+static bool has_condition(const struct instance *instance, enum condition_type type)
+{
+    const struct condition_record *record = health_record(instance, type);
+    return record != NULL && record->is_active;
+}
+
+/* A direct pipeline has no queue of its own, so its backlog is at the broker. */
+static bool lags_behind_broker(const struct instance *instance)
+{
+    if (!instance_has_feed(instance) && instance_is_running(instance))
+        return has_condition(instance, CONDITION_FALLING_BEHIND) || has_condition(instance, CONDITION_STALLED);
+    return text_ends_with(text_of(instance_error(instance)), CONDITION_CATCHING_UP);
 }
 
 /* The broker may hold inputs of a pipeline that is not running, even without a reported backlog. */
 static bool check_topics(struct request *req, const struct instance *instance, struct text filter)
 {
     OWNED(text_builder) backlog = {0};
-    const char *error = instance_error(instance);
-    bool is_catching_up = error != NULL && strstr(error, CONDITION_CATCHING_UP) != NULL;
-    const char *fix = error == NULL || is_catching_up ? "Let it catch up" : "Fix its error and let it catch up";
+    const char *fix = "Let it catch up";
     if (!instance->has_run && !instance_host(instance)->has_run) return true;
     if (instance_must_pause(instance)) {
         bool is_requested = instance_is_pause_requested(instance);
@@ -119,13 +144,14 @@ static bool check_topics(struct request *req, const struct instance *instance, s
     } else if (awaits_worker(instance)) {
         text_append_cstr(&backlog, "has no worker");
         fix = "First start its worker and let it catch up";
-    } else if (is_restarting(instance)) {
+    } else if (is_restarting(req, instance)) {
         if (wait_for_report(req)) return false;
         text_append_cstr(&backlog, "is still starting");
-    } else if (is_catching_up) {
-        text_append_cstr(&backlog, "is " CONDITION_CATCHING_UP);
-    } else if (!describe_backlog(req, instance, INPUTS, &backlog)) {
-        return false;
+    } else if (lags_behind_broker(instance)) {
+        text_append_cstr(&backlog, "lags behind its broker");
+    } else {
+        if (!describe_backlog(req, instance, INPUTS, &backlog)) return false;
+        if (instance_error(instance) != NULL) fix = "Fix its error and let it catch up";
     }
     if (backlog.length > 0)
         request_fail(req, 409, "confirmation_required",

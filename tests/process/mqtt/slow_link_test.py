@@ -15,6 +15,7 @@ from tests.harness.strict_proxy import PUBLISH, SUBACK, read_packets
 
 TIMED_OUT = "the subscription request timed out"
 CATCHING_UP = "still receiving the queued inputs"
+DIRECT = 'stream S = E.from(mq, topic: "in/x").to(mq, topic: "out/a", payload: [seq])'
 CONNECTS_MAX = 16  # DATA_THREAD_CONNECTS_MAX
 
 
@@ -76,19 +77,20 @@ def test_a_backlog_ahead_of_the_suback_causes_no_timeout_and_no_move(rig):
     assert count_lines(cluster, TIMED_OUT) == 0 and pair(cluster) == workers
 
 
-@pytest.fixture(params=["a", "ab"], ids=["alone", "shared"])
+@pytest.fixture(params=[("a", 0.2), ("ab", 0.2), ("a", 1.5)], ids=["alone", "shared", "late-first-input"])
 def restarted(request, tmp_path):
-    """Rules whose workers have restarted. The backlog lasts until the test removes the link's delay."""
+    """Rules whose workers have restarted. The backlog lasts for minutes, unless the test removes the link's delay."""
+    names, delay_s = request.param
     cluster = with_state_dirs(Cluster(coordinators=1, workers=2, worker_flags=["--no-broker-stats"]), tmp_path)
     with cluster, Site(cluster) as site:
         link = SlowLink(cluster.broker.port).open()
         site.callback(link.cut)
         cluster.add_mqtt_connector(port=str(link.port))
-        site.deploy(*request.param)
-        link.delay_s = 0.2
+        site.deploy(*names)
+        link.delay_s = delay_s
         site.publish(600)
         site.restart_workers()
-        yield site, link, request.param
+        yield site, link, names
 
 
 def test_a_rule_that_starts_with_a_backlog_gets_a_standby(restarted):
@@ -110,9 +112,46 @@ def test_an_edit_does_not_drop_the_backlog_of_a_rule_that_starts(restarted):
 
     site, link, names = restarted
     wait_until(lambda: site.placement("a")["status"] != "Running", what="the loss of the primary")
-    wait_until(lambda: CATCHING_UP in refusal(), what="the catch-up")
+    wait_until(lambda: "lags behind its broker" in refusal(), what="the catch-up")
     link.delay_s = 0
     site.check(*names)
+
+
+@pytest.fixture
+def direct():
+    with Cluster(coordinators=1, workers=1, worker_flags=["--no-broker-stats"]) as cluster, Site(cluster) as site:
+        link = SlowLink(cluster.broker.port).open()
+        site.callback(link.cut)
+        cluster.add_mqtt_connector(port=str(link.port))
+        cluster.deploy("g", {"a": DIRECT})
+        yield site, link
+
+
+def drop_topic(site):
+    return site.put("a", DIRECT.replace("in/x", "other"), "wait=0&skip_check=true")
+
+
+def test_an_edit_lets_a_direct_rule_catch_up_after_its_start(direct):
+    site, link = direct
+    site.cluster.workers[0].kill()
+    wait_until(lambda: site.cluster.events_of("worker_lost"), what="the loss of the worker")
+    site.publish(100)
+    link.delay_s = 0.005
+    site.cluster.workers[0].start()
+    wait_until(lambda: drop_topic(site).status == 200, what="the edit")
+    wait_until(lambda: {seq for [seq] in site.results["a"]} == set(range(100)), what="all results")
+
+
+def test_an_edit_does_not_drop_the_backlog_of_a_direct_rule_that_lags(direct):
+    def lags():
+        return {"stalled", "falling_behind"} & {condition["type"] for condition in site.placement("a")["conditions"]}
+
+    site, link = direct
+    link.delay_s = 1
+    site.publish(200)
+    wait_until(lags, 60, "the lag")
+    refused = drop_topic(site)
+    assert refused.status == 409 and "lags behind its broker" in refused.json["error"]
 
 
 def test_a_lost_suback_times_out_although_inputs_arrive(rig):

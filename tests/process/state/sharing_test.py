@@ -365,6 +365,21 @@ def test_an_edit_without_workers_does_not_drop_the_inputs_of_a_direct_rule(site)
     site.expect("a", [[seq] for seq in range(5)])
 
 
+def test_an_edit_after_a_power_cut_does_not_drop_the_inputs_at_the_broker(site):
+    """The coordinator returns first, and its saved state shows a running rule."""
+    site.deploy("a")
+    for node in site.cluster.coordinators + site.cluster.workers:
+        node.kill()
+    site.publish(5)
+    site.cluster.coordinators[0].start()
+    site.cluster.wait_leader()
+    refused = site.put("a", rule("a", "other"), "skip_check=true")
+    assert refused.status == 409 and 'the edit drops topics of "in/x"' in refused.json["error"]
+    for worker in site.cluster.workers:
+        worker.start()
+    site.check("a")
+
+
 def test_undoing_a_refused_wider_filter_keeps_the_queued_inputs(site):
     indirect(site, StrictProxy).forbidden = {"in/#"}
     narrow = rule("a", source="far")

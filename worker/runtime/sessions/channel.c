@@ -139,7 +139,7 @@ static void channel_check_slow(struct channel *channel, uint64_t now_ms)
     }
     OWNED(text_builder) why = {0};
     const char *address = channel->data->connection->address;
-    text_append_format(&why, "%s %s: no response", address == NULL ? "connector" : "broker",
+    text_append_format(&why, "%s %s: " CONDITION_CONNECTING, address == NULL ? "connector" : "broker",
                        address == NULL ? channel->name : address);
     channel_report(channel, REPORT_SLOW, CONNECTION_UNREACHABLE, text_builder_cstr(&why));
 }
