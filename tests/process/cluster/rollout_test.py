@@ -238,7 +238,7 @@ def test_update_removes_the_obsolete_subscriptions_of_a_lost_worker(client):
         other = next(w for w in cluster.workers if w is not first)
         first.process.freeze()  # This worker never receives the update.
         spec["pipelines"][0]["source"] = filter_program("new/0", "out/0")
-        assert api.put("pipeline-groups/g?wait=0&skip_check=true", spec).status == 200
+        assert api.put("pipeline-groups/g?wait=0&skip_check=true&discard_backlog=true", spec).status == 200
         wait_until(
             lambda: cluster.placements()["g/p"] == (other.id, "Running"), 20, "the update to run on the other worker"
         )
