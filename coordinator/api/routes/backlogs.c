@@ -99,8 +99,8 @@ static bool awaits_worker(const struct instance *instance)
     return host->status == INSTANCE_WAITING_FOR_STATE || worker == NULL || worker_is_lost(worker);
 }
 
-/* True if the instance starts again and has neither succeeded nor failed yet. After a restart of the coordinator, this
- * includes every instance whose worker has not reconnected. */
+/* True until an instance that starts again has failed or has had time to read the broker's queue. After a restart of
+ * the coordinator, this includes every instance whose worker has not reconnected. */
 static bool is_restarting(const struct request *req, const struct instance *instance)
 {
     const struct worker *worker = instance_next(instance_host(instance))->worker;
@@ -120,7 +120,7 @@ static bool is_restarting(const struct request *req, const struct instance *inst
 static bool has_condition(const struct instance *instance, enum condition_type type)
 {
     const struct condition_record *record = health_record(instance, type);
-    return record != NULL && record->is_active;
+    return record != NULL && health_is_present(record, instance->current.epoch, clock_wall_ms());
 }
 
 /* A direct pipeline has no queue of its own, so its backlog is at the broker. */

@@ -152,6 +152,11 @@ def test_an_edit_does_not_drop_the_backlog_of_a_direct_rule_that_lags(direct):
     wait_until(lags, 60, "the lag")
     refused = drop_topic(site)
     assert refused.status == 409 and "lags behind its broker" in refused.json["error"]
+    site.cluster.workers[0].kill()  # The next assignment never reports the end of the condition.
+    link.delay_s = 0
+    site.cluster.workers[0].start()
+    wait_until(lambda: drop_topic(site).status == 200, 60, "the edit")
+    wait_until(lambda: {seq for [seq] in site.results["a"]} == set(range(200)), what="all results")
 
 
 def test_a_lost_suback_times_out_although_inputs_arrive(rig):
