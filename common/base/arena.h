@@ -10,7 +10,7 @@
 
 struct arena_block {
     struct arena_block *next;
-    size_t capacity; /* Always a multiple of ARENA_ALIGNMENT. */
+    size_t capacity; /* A multiple of ARENA_ALIGNMENT. Without REUSES_MEMORY, the size of the only allocation. */
     size_t used;
     _Alignas(ARENA_ALIGNMENT) unsigned char data[];
 };

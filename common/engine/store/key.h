@@ -13,7 +13,7 @@ struct key {
     const char *data;
     uint32_t length; /* Number of bytes that are compared. 0 means no key. */
     /* Number of extra bytes after the key, at most UINT16_MAX. They preserve the original form of the value, such as
-     * 1.0 instead of 1. */
+     * 1.0 instead of 1. It is 0 if there is no key. */
     uint32_t extra_length;
 };
 /* Starts the key of a window's group. The length and the bytes of the window's key follow, and then the group's own
@@ -30,7 +30,8 @@ struct key key_of_slow(struct work *work, struct bytes_buffer *memory, struct va
 static inline struct key key_of(struct work *work, struct bytes_buffer *memory, struct value v)
 {
     uint8_t *data = memory->data;
-    if (UNLIKELY(v.kind != VALUE_INT || memory->capacity < KEY_NUMBER_BYTES)) return key_of_slow(work, memory, v);
+    if (UNLIKELY(!REUSES_MEMORY || v.kind != VALUE_INT || memory->capacity < KEY_NUMBER_BYTES))
+        return key_of_slow(work, memory, v);
     data[0] = VALUE_INT;
     memcpy(data + 1, &v.integer, sizeof v.integer);
     memory->length = KEY_NUMBER_BYTES;

@@ -25,7 +25,8 @@
 #define WORK_REFILLS_MAX 1000000u
 /* Arena size limit. Enough for four chained streams that spend all their steps on memory. */
 #define WORK_BYTES_MAX (256u << 20)
-#define WORK_RECLAIM_BYTES (256u << 10) /* Temporary data in the arena is freed once it exceeds this size. */
+/* Temporary data in the arena is freed once it exceeds this size. */
+#define WORK_RECLAIM_BYTES (REUSES_MEMORY ? 256u << 10 : 0u)
 #define WORK_REREAD_BYTES_FREE 256u /* The part of each read that work_record_reread() ignores. */
 #define WORK_NO_STREAM UINT32_MAX /* Stream index used outside any stream, such as for globals and routing. */
 
