@@ -267,7 +267,7 @@ static struct cell *move_clock(struct pipeline *p, struct stage *stage, struct c
     struct advance advance = {CLOCK_MS_MIN, now_ms - (cell->due_ms <= p->scheduler.clock_ms), now_ms, NULL};
     if (alarm_state_of(stage, cell)->is_deferred) return cell;
     resolve_retest(stage, cell, now_ms);
-    p->current.window_end_ms = STORE_NEVER;
+    stream_clear_event(p);
     while (cell != NULL && run_timer(p, stage, cell, advance)) {
         cell = store_peek(&stage->store, current.key);
         work_reclaim(&p->vm.work, mark);

@@ -181,6 +181,8 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
     struct key key = p->current.key;
     uint64_t event_number = p->current.number, limit = reread_limit(work, container);
     uint64_t context_bytes = key.length + stream_context_bytes(p) + (uint64_t)inherited.count * FIELD_BYTES;
+    bool is_outermost = p->current.last_element == 0; /* A nested .unnest continues the numbering. */
+    if (is_outermost) p->current.last_element = event_number;
     struct work_mark floor = work->floor;
     work->floor = work_mark(work); /* Protects the elements while temporary data is freed between them. */
     for (uint32_t i = 0; i < count; i++) {
@@ -189,7 +191,7 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
         work_refill(work);
         p->current.key = key;
         p->current.input = input;
-        p->current.number++; /* Sequences must treat the elements as different events. */
+        p->current.number = ++p->current.last_element; /* Sequences must treat the elements as different events. */
         event_init(&event, parent->type, parent->time_ms);
         event.has_parts = parent->kind == EVENT_BUILT && parent->has_parts;
         event.is_unnested = true;
@@ -214,6 +216,6 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
             (void)stage_mark_event(p, stage, key);
     }
     work->floor = floor;
-    /* An enclosing .unnest continues the numbering. */
-    if (event_number % (1u << PIPELINE_ELEMENT_BITS) == 0) p->current.number = event_number;
+    p->current.number = event_number;
+    if (is_outermost) p->current.last_element = 0;
 }

@@ -186,11 +186,10 @@ uint64_t key_hash_bytes(struct text bytes, uint64_t left_seed, uint64_t right_se
 
 struct key key_with_prefix(struct work *work, struct bytes_buffer *memory, struct value prefix, struct key key)
 {
-    uint32_t extra_length = key_is_set(key) ? key.extra_length : 0;
     memory->length = 0;
     key_append(work, memory, prefix);
-    bytes_buffer_append(memory, key.data, key.length + extra_length);
-    return (struct key){(const char *)memory->data, (uint32_t)memory->length - extra_length, extra_length};
+    bytes_buffer_append(memory, key.data, key.length + key.extra_length);
+    return (struct key){(const char *)memory->data, (uint32_t)memory->length - key.extra_length, key.extra_length};
 }
 
 struct key key_without_prefix(struct key key)

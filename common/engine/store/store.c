@@ -229,7 +229,6 @@ void store_prefetch_key(const struct store *store, struct key key, uint32_t hash
 }
 static struct cell *add(struct store *store, struct key key, uint32_t hash)
 {
-    if (key.length == 0) key.extra_length = 0; /* An empty key may carry a stale extra length from an earlier event. */
     size_t size = cell_size(store, key.length + key.extra_length);
     struct cell *cell = pool_alloc(&store->pool, size);
     pool_charge(&store->pool, CELL_INDEX_BYTES + size);
@@ -577,7 +576,8 @@ static bool read_cell(struct store *store, struct bytes *in, uint64_t tick_offse
     if (!bytes_take(in, &header, sizeof header) ||
         !bytes_cut(in, (size_t)header.key_length + header.key_extra_length, &name))
         return false;
-    if (header.key_extra_length > UINT16_MAX || (header.rows_count > 0 && store->row_bytes == 0)) return false;
+    if (header.key_extra_length > (header.key_length == 0 ? 0 : UINT16_MAX)) return false;
+    if (header.rows_count > 0 && store->row_bytes == 0) return false;
     struct key key = {
         .data = (const char *)name.data, .length = header.key_length, .extra_length = header.key_extra_length};
     uint64_t number = tick_offset + header.created_tick - 1;

@@ -138,25 +138,23 @@ void clock_run_on_cell(struct pipeline *p, struct stage *stage, struct cell *cel
 
 void clock_fire_before_event(struct pipeline *p, struct stage *stage)
 {
-    struct key key = p->current.key;
-    uint32_t input = p->current.input;
+    struct current_event current = p->current;
     const struct text_builder *topic = p->vm.topic;
     const struct metadata *metadata = p->vm.metadata;
     struct work_mark mark = work_mark(&p->vm.work);
-    int64_t due_ms, event_ms = p->vm.now_ms, stage_ms = stage->now_ms, window_end_ms = p->current.window_end_ms;
+    int64_t due_ms, event_ms = p->vm.now_ms, stage_ms = stage->now_ms;
     p->vm.topic = &timer_empty_topic;
     p->vm.metadata = NULL;
     while ((due_ms = store_due_ms(&stage->store)) <= stage_ms) {
+        stream_clear_event(p);
         fire(p, stage, due_ms);
         work_reclaim(&p->vm.work, mark);
     }
     p->vm.topic = topic;
     p->vm.metadata = metadata;
-    p->current.key = key;
-    p->current.input = input;
+    p->current = current;
     p->vm.now_ms = event_ms;
     stage->now_ms = stage_ms;
-    p->current.window_end_ms = window_end_ms;
 }
 
 bool pipeline_is_behind(const struct pipeline *p)
