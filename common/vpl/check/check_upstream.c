@@ -224,6 +224,7 @@ static bool is_kept(struct checker *c, struct place origin, struct place at, str
     bool is_origin = at.stream == origin.stream;
     while (at.op > (is_origin ? origin.op : 0) && upstream_charge(c, at.depth)) {
         const struct op *op = &at.stream->ops.items[--at.op];
+        if (op->configures_source) continue;
         bool is_copied = (!op_is(op, OP_ID_SELECT) && !op_is(op, OP_ID_EMIT)) || op->copies_all_fields;
         for (uint32_t i = 0; op->info->args == OP_ARGS_ITEMS && i < op->args.count; i++) {
             const struct arg *item = &op->args.items[i];

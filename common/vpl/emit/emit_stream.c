@@ -508,7 +508,7 @@ static const struct op *emit_windowed(struct emitter *e, const struct stream_dec
                                       struct program_operator *out)
 {
     const struct op *last = op, *end = stream->ops.items + stream->ops.count;
-    while (last < end && last->info->id != OP_ID_AGGREGATE) last++;
+    while (last < end && !op_is(last, OP_ID_AGGREGATE)) last++;
     *out = emit_window(e, stream, op, last < end ? last : NULL);
     return last < end ? last : op;
 }

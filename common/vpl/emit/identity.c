@@ -336,7 +336,7 @@ static uint32_t identify_operator(struct builder *b, struct flow *flow, uint32_t
     case OP_ID_WINDOW:
     case OP_ID_AGGREGATE:
         for (uint32_t i = at; i < b->stream->ops.count; i++) {
-            if (ops[i].info->id != OP_ID_AGGREGATE) continue;
+            if (!op_is(&ops[i], OP_ID_AGGREGATE)) continue;
             identify_aggregate(b, flow, op, &ops[i]);
             return i + 1;
         }
