@@ -44,7 +44,7 @@ static void dial(struct session *s, struct link *link, const char *url)
     link_set(s, link, LINK_DIALING);
     struct session_effect *effect = session_emit(s, SESSION_EFFECT_DIAL);
     effect->link = link->id;
-    effect->url = link->url;
+    effect->url = session_copy(s, link->url);
 }
 
 void session_links_set_connected(struct session *s, bool is_up)
@@ -188,7 +188,7 @@ static void activate_link(struct session *s)
     link_set(s, &s->current, LINK_ACTIVE);
     session_links_count_switch(s, s->current.url);
     session_rest_end(s);
-    session_emit(s, SESSION_EFFECT_LOG_IDENTIFIED)->url = s->current.url;
+    session_emit(s, SESSION_EFFECT_LOG_IDENTIFIED)->url = session_copy(s, s->current.url);
     session_links_set_connected(s, true);
     s->is_receiving = false;
     s->heartbeat_at_ms = s->now_ms + s->heartbeat_interval_ms;
@@ -217,7 +217,7 @@ static void on_acknowledged(struct session *s, struct link *link, const struct w
     bool is_first = !s->has_identified;
     link_set(s, link, LINK_ACKNOWLEDGED);
     session_links_welcome(s, welcome);
-    if (is_first) session_emit(s, SESSION_EFFECT_LOG_REGISTERED)->url = link->url;
+    if (is_first) session_emit(s, SESSION_EFFECT_LOG_REGISTERED)->url = session_copy(s, link->url);
     if (link == &s->current) activate_link(s);
 }
 
@@ -232,8 +232,8 @@ static uint32_t index_after(const struct session *s, const char *url)
 static void log_text(struct session *s, enum session_effect_kind kind, const char *url, const char *text)
 {
     struct session_effect *effect = session_emit(s, kind);
-    effect->url = url;
-    effect->text = text;
+    effect->url = session_copy(s, url);
+    effect->text = session_copy(s, text);
 }
 
 /* Handles the loss of the active link by immediately trying the next coordinator. */
@@ -254,11 +254,9 @@ static void on_link_lost(struct session *s, const char *cause)
 /* Logs a rejection only when its cause changes, because the worker retries every second. */
 void session_links_log_refused(struct session *s, const char *url, const char *cause)
 {
-    /* Use the copy in s->urls, because the link's URL may be freed before the effect is performed. */
-    uint32_t next_index = index_after(s, url);
     if (s->refusal != NULL && strcmp(s->refusal, cause) == 0) return;
     mem_replace(&s->refusal, cause);
-    log_text(s, SESSION_EFFECT_LOG_REFUSED, next_index == 0 ? NULL : s->urls[next_index - 1], s->refusal);
+    log_text(s, SESSION_EFFECT_LOG_REFUSED, url, cause);
 }
 
 static void on_upgrade_refused(struct session *s, struct link *link, unsigned http_status)
@@ -491,7 +489,7 @@ static void probe_home(struct session *s)
     s->probe_at_ms = s->now_ms + HOME_PROBE_MS;
     if (s->is_probing || s->pending_home.state != LINK_NONE) return;
     s->is_probing = true;
-    session_emit(s, SESSION_EFFECT_PROBE)->url = s->urls[0];
+    session_emit(s, SESSION_EFFECT_PROBE)->url = session_copy(s, s->urls[0]);
 }
 
 void session_links_probed(struct session *s, unsigned http_status)

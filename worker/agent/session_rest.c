@@ -9,7 +9,7 @@
 static void post_register(struct session *s)
 {
     struct session_effect *effect = session_emit(s, SESSION_EFFECT_REGISTER);
-    effect->url = s->rest.url;
+    effect->url = session_copy(s, s->rest.url);
     effect->frame = session_links_identify(s);
     s->rest.state = REST_REGISTERING;
 }
@@ -40,7 +40,7 @@ static void on_rest_failed(struct session *s, const char *cause)
     bool was_on = s->rest.state == REST_ON;
     if (was_on) {
         struct session_effect *effect = session_emit(s, SESSION_EFFECT_LOG_DISCONNECTED);
-        effect->url = s->rest.url;
+        effect->url = session_copy(s, s->rest.url);
         effect->text = cause;
     }
     session_rest_end(s);
@@ -50,7 +50,7 @@ static void on_rest_failed(struct session *s, const char *cause)
 static void on_worker_deleted(struct session *s)
 {
     struct session_effect *effect = session_emit(s, SESSION_EFFECT_LOG_SUPERSEDED);
-    effect->url = s->rest.url;
+    effect->url = session_copy(s, s->rest.url);
     effect->text = "this worker was deleted from the cluster";
     session_rest_end(s);
     session_end(s, SESSION_EXIT_SUPERSEDED);
@@ -63,7 +63,7 @@ static void activate_rest(struct session *s, const struct wire_welcome *welcome)
     s->is_registered = true;
     session_links_welcome(s, welcome);
     session_links_count_switch(s, s->rest.url);
-    session_emit(s, SESSION_EFFECT_LOG_REGISTERED)->url = s->rest.url;
+    session_emit(s, SESSION_EFFECT_LOG_REGISTERED)->url = session_copy(s, s->rest.url);
     session_links_set_connected(s, true);
     s->rest.heartbeat_at_ms = s->now_ms;
     s->rest.retry_ms = REST_RETRY_FIRST_MS;
@@ -114,7 +114,7 @@ void session_rest_tick(struct session *s)
     if (s->rest.state != REST_ON || s->rest.is_waiting || s->is_stopping) return;
     if (!s->rest.is_dirty && s->now_ms < s->rest.heartbeat_at_ms) return;
     struct session_effect *effect = session_emit(s, SESSION_EFFECT_HEARTBEAT);
-    effect->url = s->rest.url;
+    effect->url = session_copy(s, s->rest.url);
     effect->frame.kind = WS_FRAME_HEARTBEAT;
     struct wire_heartbeat *heartbeat = &effect->frame.heartbeat;
     heartbeat->has_desired_index = true;

@@ -131,6 +131,44 @@ TEST(link_is_down_only_after_all_coordinators_fail)
     run_free(run);
 }
 
+/* Returns a session that runs "p" through link 2, and whose link 3 to the home coordinator is acknowledged. */
+static struct run *returning_home(void)
+{
+    struct run *run = connected("http://c1");
+    struct run_report report = {.pipeline_id = "p", .epoch = 1, .state = RUN_RUNNING, .sessions = "the sessions"};
+    run_closed(run, 1, 1006, 0);
+    run_ack(run, 2);
+    run_frame(run, 2, DESIRED("5", ASSIGNMENT("p", "1")));
+    run_event(run, (struct session_event){.kind = SESSION_INSTANCE, .report = &report});
+    run_event(run, (struct session_event){.kind = SESSION_PROBED, .http_status = 200});
+    run_ack(run, 3);
+    run_clear(run);
+    return run;
+}
+
+TEST(a_report_stays_intact_if_the_same_step_starts_a_new_epoch)
+{
+    struct run *run = returning_home();
+    run_frame(run, 3, DESIRED("6", ASSIGNMENT("p", "2")));
+    CHECK_INT(run->effects.count, 4);
+    CHECK_INT(run->effects.items[2].frame.kind, WS_FRAME_REPORT);
+    CHECK_STR(run->effects.items[2].frame.report.sessions, "the sessions");
+    CHECK_INT(run->effects.items[3].kind, SESSION_EFFECT_RUN);
+    run_free(run);
+}
+
+TEST(a_logged_url_stays_intact_if_the_same_step_closes_its_link)
+{
+    struct run *run = returning_home();
+    run_event(run, (struct session_event){.kind = SESSION_STOP});
+    run->now_ms = 3000;
+    run_closed(run, 2, 1006, 0);
+    CHECK_INT(run->effects.items[0].kind, SESSION_EFFECT_LOG_IDENTIFIED);
+    CHECK_STR(run->effects.items[0].url, "http://c1");
+    CHECK_INT(run->effects.items[run->effects.count - 1].kind, SESSION_EFFECT_EXIT);
+    run_free(run);
+}
+
 TEST(session_returns_home_before_closing_the_old_socket)
 {
     struct run *run = connected("http://c1");
