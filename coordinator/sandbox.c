@@ -3,12 +3,14 @@
 
 #include <fcntl.h>
 #include <signal.h>
+#include <sys/mman.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/time.h>
 #include <unistd.h>
 
 #include "common/base/file.h"
+#include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/base/forked_child.h"
 
@@ -20,7 +22,11 @@ struct sandbox {
     struct bytes_buffer unwritten;
     uv_work_t work;
     struct bytes_buffer result;
+    /* Shared memory, in which a crashing child stores its signal. The kernel reaps the child, so it has no status. */
+    int *crash_signal;
 };
+
+static const struct sandbox *own_sandbox; /* Set only in the child. */
 
 /* The limit applies on top of the address space inherited from the coordinator. */
 static void limit_memory(size_t extra_bytes)
@@ -50,9 +56,32 @@ static void limit_time(uint32_t cpu_s, uint32_t timeout_ms)
     (void)setitimer(ITIMER_REAL, &timer, NULL);
 }
 
+static void on_crash(int signal_number)
+{
+    if (!mem_has_failed()) *own_sandbox->crash_signal = signal_number;
+    _exit(EXIT_FAILURE);
+}
+
+/* The handler has its own stack, so that it also runs after a stack overflow. */
+static void catch_crashes(void)
+{
+    static const int signals[] = {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGTRAP, SIGABRT};
+    static char stack[64 << 10];
+    sigset_t caught;
+    (void)sigaltstack(&(stack_t){.ss_sp = stack, .ss_size = sizeof stack}, NULL);
+    (void)sigemptyset(&caught);
+    for (size_t i = 0; i < ARRAY_COUNT(signals); i++) {
+        (void)sigaction(signals[i], &(struct sigaction){.sa_handler = on_crash, .sa_flags = SA_ONSTACK}, NULL);
+        (void)sigaddset(&caught, signals[i]);
+    }
+    (void)sigprocmask(SIG_UNBLOCK, &caught, NULL);
+}
+
 static int run_in_child(void *self, struct bytes_buffer *out)
 {
-    const struct backend_job *job = self;
+    own_sandbox = self;
+    const struct backend_job *job = own_sandbox->job;
+    catch_crashes();
     limit_memory(job->memory_bytes);
     limit_time(job->cpu_s, job->timeout_ms);
     /* Reaching the memory limit aborts the child. This is expected, so suppress the core file and the panic message. */
@@ -69,14 +98,24 @@ static void on_work(uv_work_t *work)
     if (forked_child_finish(&sandbox->child, &sandbox->result) != 0) sandbox->result = (struct bytes_buffer){0};
 }
 
+static void sandbox_free(struct sandbox *sandbox)
+{
+    (void)munmap(sandbox->crash_signal, sizeof *sandbox->crash_signal);
+    bytes_buffer_free(&sandbox->result);
+    bytes_buffer_free(&sandbox->unwritten);
+    free(sandbox);
+}
+
 static void on_work_done(uv_work_t *work, int status)
 {
     struct sandbox *sandbox = container_of(work, struct sandbox, work);
     (void)status;
+    sandbox->job->has_crashed = *sandbox->crash_signal != 0;
+    if (sandbox->job->has_crashed)
+        log_event(EVENT_INTERNAL_ERROR, "text=%s signal=%d", log_quote("a compilation, trial or backtest crashed"),
+                  *sandbox->crash_signal);
     sandbox->job->done(sandbox->job->arg, bytes_buffer_view(&sandbox->result));
-    bytes_buffer_free(&sandbox->result);
-    bytes_buffer_free(&sandbox->unwritten);
-    free(sandbox);
+    sandbox_free(sandbox);
 }
 
 static void read_result(uv_loop_t *loop, struct sandbox *sandbox)
@@ -128,7 +167,7 @@ static int start_with_input(uv_loop_t *loop, struct sandbox *sandbox)
 {
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0) return ERR_FULL;
-    int rc = forked_child_start_with(&sandbox->child, sandbox->job->priority, ends[1], run_in_child, sandbox->job);
+    int rc = forked_child_start_with(&sandbox->child, sandbox->job->priority, ends[1], run_in_child, sandbox);
     (void)close(ends[1]);
     if (rc != 0) {
         (void)close(ends[0]);
@@ -142,12 +181,16 @@ static int start_with_input(uv_loop_t *loop, struct sandbox *sandbox)
 
 int sandbox_run(uv_loop_t *loop, struct backend_job *job)
 {
+    int *crash_signal = mmap(NULL, sizeof *crash_signal, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    if (crash_signal == MAP_FAILED) return ERR_FULL;
     struct sandbox *sandbox = mem_zalloc(sizeof *sandbox);
+    sandbox->crash_signal = crash_signal;
     sandbox->job = job;
-    int rc = job->on_written != NULL ? start_with_input(loop, sandbox)
-                                     : forked_child_start_with(&sandbox->child, job->priority, -1, run_in_child, job);
+    int rc = job->on_written != NULL
+                 ? start_with_input(loop, sandbox)
+                 : forked_child_start_with(&sandbox->child, job->priority, -1, run_in_child, sandbox);
     if (rc != 0)
-        free(sandbox);
+        sandbox_free(sandbox);
     else if (job->on_written == NULL)
         read_result(loop, sandbox);
     return rc;

@@ -41,7 +41,9 @@ static void fail_late(struct request *req)
 static void fail_stopped(struct request *req)
 {
     const struct job *job = req->job;
-    if (job->kind == JOB_TRIAL)
+    if (job->sandbox.has_crashed)
+        request_fail(req, 500, "internal", JOB_CRASHED);
+    else if (job->kind == JOB_TRIAL)
         request_fail(req, 422, "invalid_events",
                      "The trial was stopped because it exceeded %u s or its memory limit. Try fewer events",
                      job->sandbox.cpu_s);

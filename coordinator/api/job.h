@@ -5,6 +5,10 @@
 
 #include "coordinator/api/request.h"
 
+#define JOB_CRASHED \
+    "Internal error: perun crashed while it compiled or ran the program. Nothing was changed. Please report this " \
+    "defect with the program"
+
 enum job_kind { JOB_COMPILE, JOB_TRIAL };
 
 struct job_slots {
@@ -20,5 +24,5 @@ typedef void (*job_run_fn)(struct request *req);
 typedef void (*job_done_fn)(struct request *req, struct text body);
 
 /* A response with status 200 goes to `done`, unless that is NULL. Every other response goes to the client, as does the
- * error for a job that exceeds its limits or cannot start. */
+ * error for a job that crashes, exceeds its limits or cannot start. */
 void job_start(struct request *req, enum job_kind kind, job_run_fn run, job_done_fn done);

@@ -46,13 +46,14 @@ struct backend_backtest {
 
 struct backend_job {
     void (*run)(void *arg, struct bytes_buffer *result); /* Runs in the forked child. */
-    void (*done)(void *arg, struct bytes result); /* Borrows `result`, which is empty if the job exceeded a limit. */
+    void (*done)(void *arg, struct bytes result); /* Borrows `result`, which is empty if the job did not finish. */
     void (*on_written)(void *arg); /* NULL for a job without input. */
     void *arg;
     struct sandbox *reader; /* Private to coordinator/sandbox.c. */
     uint32_t cpu_s, timeout_ms;
     size_t memory_bytes;
     enum forked_child_priority priority;
+    bool has_crashed; /* Set before `done` if a defect ended the job, as opposed to a limit. */
 };
 
 struct backend {

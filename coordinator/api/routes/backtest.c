@@ -89,9 +89,10 @@ static void on_done(void *arg, struct bytes result)
     text_append(&event, text_slice((const char *)result.data, result.length));
     if (result.length == 0) {
         text_append_cstr(&event, "event: error\ndata: {\"error\":");
-        json_append_text(&event, text_of(b->problem != NULL ? b->problem
-                                                            : "The backtest crashed, or exceeded its limit of time or "
-                                                              "memory. Try a shorter period"));
+        const char *cause = b->job.has_crashed
+                                ? JOB_CRASHED
+                                : "The backtest exceeded its limit of time or memory. Try a shorter period";
+        json_append_text(&event, text_of(b->problem != NULL ? b->problem : cause));
         text_append_cstr(&event, "}\n\n");
     }
     if (b->req->http != NULL) request_send_chunk(b->req, text_builder_view(&event));
