@@ -2,6 +2,7 @@
  * delays no check. */
 #include "cli/commands/notifier.h"
 
+#include <ctype.h>
 #include <signal.h>
 #include <unistd.h>
 
@@ -115,6 +116,42 @@ static const char *make_public(struct text_builder *text)
     return text_builder_cstr(text);
 }
 
+/* True if `label` could be a top-level domain, in any script. */
+static bool is_domain_label(const char *label)
+{
+    size_t letters = 0;
+    while (isalpha((uint8_t)label[letters]) || (uint8_t)label[letters] >= 0x80) letters++;
+    return letters >= 2 && !isdigit((uint8_t)label[letters]);
+}
+
+/* Appends text that a device may have chosen, so that no chat finds a mention or a link in it. The chats have no common
+ * escape syntax, so the changes are visible. `keeps_addresses` leaves plain URLs and host names intact. */
+static void append_defanged(struct text_builder *out, const char *text, bool keeps_addresses)
+{
+    for (const char *at = text; *at != '\0'; at++) {
+        bool is_prefix = at[1] != ' ' && at[1] != '\0';
+        bool is_markup = is_prefix && strchr("@~&", *at) != NULL;
+        bool is_address = strncmp(at, "://", 3) == 0 ||
+                          (*at == '.' && at > text && strchr(" `", at[-1]) == NULL && is_domain_label(at + 1));
+        if (*at == '(' && text_ends_with(text_builder_view(out), "]"))
+            text_append_cstr(out, " (");
+        else if (*at == '<' && is_prefix)
+            text_append_cstr(out, "\u2039");
+        else if (is_markup || (is_address && !keeps_addresses))
+            text_append_format(out, "[%c]", *at);
+        else
+            text_append_char(out, *at);
+    }
+}
+
+/* The causes of the other findings name the user's own servers and files. */
+static bool may_quote_device(const struct finding *finding)
+{
+    return finding->condition != NULL && json_text_or(finding->condition, "file", NULL) == NULL &&
+           !condition_is_named(CONDITION_CONNECTOR_DOWN, finding->text.name) &&
+           !condition_is_named(CONDITION_SINK_BACKLOG, finding->text.name);
+}
+
 static void observe(struct notices *notices, const struct doctor *d, const struct finding *finding, uint64_t now_ms)
 {
     OWNED(text_builder) cause = {0}, fix = {0};
@@ -124,8 +161,12 @@ static void observe(struct notices *notices, const struct doctor *d, const struc
                                       .is_critical = finding->text.level == CRITICAL,
                                       .problem = finding->text.problem,
                                       .count = finding->count};
-    text_append(&cause, text_of(finding->cause));
-    doctor_append_fix(&fix, d, finding);
+    if (finding->cause != NULL) append_defanged(&cause, finding->cause, !may_quote_device(finding));
+    /* Only this fix quotes a topic. The others must stay intact, because their commands name files and URLs. */
+    if (condition_is_named(CONDITION_SHARD_MISSING, finding->text.name))
+        append_defanged(&fix, finding->text.fix, false);
+    else
+        doctor_append_fix(&fix, d, finding);
     if (observation.class == NOTICE_LOSS)
         text_append_format(&fix, "; to clear this finding, run: perun acknowledge %s",
                            json_text_or(doctor_owner_of(finding), "group", ""));

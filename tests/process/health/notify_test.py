@@ -195,6 +195,33 @@ def test_a_test_message_hides_restricted_details_from_an_admin_key(tmp_path, bro
             assert "site/hook" in receiver.messages()[1] and payload not in receiver.messages()[1]
 
 
+def test_a_device_cannot_put_a_mention_or_a_link_into_a_message(tmp_path, broker, receiver):
+    topics = {
+        "<!channel> <users/all> <@U1> @all": "‹!channel> ‹users/all> ‹[@]U1> [@]all",
+        "<https://a.example|Sign in>": "‹https[:]//a[.]example|Sign in>",
+        "[Sign in](//1) @(//1) &commat;all ~lobby": "[Sign in] (//1) [@] (//1) [&]commat;all [~]lobby",
+        "oven7/v1.2 www.a.example пример.рф": "oven7/v1.2 www.a[.]example пример[.]рф",
+    }
+    for n in range(len(topics)):
+        (tmp_path / f"site/r{n}.vpl").write_text(f'stream S = In.from(plant, topic: "{n}/#").where(v > 1)')
+    with RunProcess(tmp_path, "site") as site:
+        device = new_client("device")
+        device.connect("127.0.0.1", broker.port)
+
+        def are_all_degraded():
+            for n, topic in enumerate(topics):
+                device.publish(f"{n}/{topic}", "not JSON")
+                device.publish(f"{n}/valid", '{"v": 1}')
+            conditions = site.api.get("conditions").json["conditions"]
+            return sum(c["type"] == "inputs_rejected" and c["severity"] != "info" for c in conditions) == len(topics)
+
+        wait_until(are_all_degraded, 120, "the findings")
+        perun(None, "doctor", "--server", site.url, "--notify", "env:PERUN_NOTIFY", variables=receiver.env)
+    (message,) = receiver.messages()
+    for n, shown in enumerate(topics.values()):
+        assert f" {n}/{shown}" in message and f"perun trace site/r{n}" in message
+
+
 def test_a_receiver_that_never_responds_does_not_delay_the_stop(tmp_path, broker):
     released = threading.Event()
     with Webhook(lambda request: released.wait() and 200) as silent:
