@@ -10,7 +10,9 @@
 #include "common/base/text.h"
 
 /* Called when a stream begins to skip lines, when it has caught up, and at exit if it has not. `total` counts all lines
- * that the stream has skipped. `error` is the errno of the last failure, or EAGAIN if the reader was too slow. */
+ * that the stream has skipped. `error` is the errno of the last failure, or EAGAIN if the reader was too slow. It runs
+ * on a writer thread while another thread may fork, so it must take no lock other than those of malloc and this file.
+ */
 typedef void (*console_skip_fn)(int fd, uint64_t total, int error);
 
 /* Call it before the process has other threads, and after it has redirected its streams. The queues are flushed at

@@ -46,10 +46,12 @@ void log_configure(const struct log_options *options)
     snprintf(settings.node, sizeof settings.node, "%s", options->node == NULL ? "-" : options->node);
 }
 
+/* strerror() would take a lock of the C library. See console_skip_fn. */
 static void log_skipped_lines(int fd, uint64_t total, int error)
 {
     log_event(EVENT_LINES_SKIPPED, "stream=%s total=%" PRIu64 " cause=%s", fd == STDOUT_FILENO ? "stdout" : "stderr",
-              total, log_quote(error == EAGAIN ? "the terminal or pipe is not reading fast enough" : strerror(error)));
+              total,
+              log_quote(error == EAGAIN ? "the terminal or pipe is not reading fast enough" : strerrordesc_np(error)));
 }
 
 void log_start_console(void)
