@@ -9,6 +9,7 @@
 #include "cli/core/yaml.h"
 #include "common/base/mem.h"
 #include "common/base/nearest.h"
+#include "common/base/own_secrets.h"
 #include "common/base/version.h"
 #include "common/json/value.h"
 
@@ -239,6 +240,7 @@ static int read_config(const char *path)
                     ? "expected a JSON object or YAML mapping whose keys are flag names without the leading dashes"
                     : why.message);
     config_path = rc == 0 ? path : NULL;
+    own_secrets_add_file(config_path);
     return rc == 0 ? EXIT_OK : EXIT_USAGE;
 }
 

@@ -14,6 +14,7 @@
 #include "common/base/file.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "common/base/own_secrets.h"
 #include "common/base/service.h"
 #include "common/base/url.h"
 #include "common/base/version.h"
@@ -555,8 +556,19 @@ struct worker_node *worker_node_new(const struct worker_options *options)
     return node;
 }
 
+/* A worker can share its environment with a coordinator, as it does in `perun run`. */
+static void add_own_secrets(const struct worker_options *options)
+{
+    own_secrets_add_key(options->api_key);
+    own_secrets_add_file(options->tls_key);
+    own_secrets_add_file(options->tls_client_key);
+    own_secrets_add_file(getenv("PERUN_API_KEYS"));
+    own_secrets_add_file(getenv("PERUN_CLUSTER_SECRET_FILE"));
+}
+
 int worker_main(const struct worker_options *options)
 {
+    add_own_secrets(options);
     struct worker_node *node = worker_node_new(options);
     int exit_code = worker_node_open(node);
     if (exit_code == 0) {

@@ -9,10 +9,12 @@
 #include "cli/client/spec_file.h"
 #include "cli/core/input.h"
 #include "cli/local/program_file.h"
+#include "cli/site/join_file.h"
 #include "cli/site/run_site.h"
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "common/base/own_secrets.h"
 #include "common/base/service.h"
 #include "common/model/state_budget.h"
 #include "common/base/url.h"
@@ -319,6 +321,16 @@ static void guard_files(struct site *site)
     for (size_t i = 0; i < ARRAY_COUNT(variables); i++) site_guard_add(&site->guard, getenv(variables[i]));
 }
 
+static void add_own_secrets(const struct site *site)
+{
+    own_secrets_add_key(site->options->api_key);
+    own_secrets_add_file(site->options->api_keys);
+    own_secrets_add_file(site->options->site_key_file);
+    own_secrets_add_key("-----BEGIN " JOIN_FILE_LABEL); /* Matches the join files of all machines. */
+    for (enum machine_file file = 0; file < MACHINE_FILES; file++)
+        if (file != MACHINE_CA_CERT) own_secrets_add_key(site->machine.identity.files[file]);
+}
+
 static int run(struct run_options *options, const char *path)
 {
     OWNED(site) site = {
@@ -336,6 +348,7 @@ static int run(struct run_options *options, const char *path)
     exit_code = settle_options(&site, options);
     if (exit_code != EXIT_OK) return exit_code;
     guard_files(&site);
+    add_own_secrets(&site);
     /* A file with an error must not keep its previous version from running. */
     bool must_compile = site.is_program && !options->watches && (site.is_new || site.path == NULL);
     if (must_compile && !check_program(&site, &exit_code)) return exit_code;

@@ -8,8 +8,6 @@
 #include "cli/site/certificates.h"
 #include "common/base/bytes.h"
 
-#define LABEL "PERUN JOIN FILE" /* An incompatible format needs another label. */
-
 void join_file_write(struct text_builder *out, const struct machine *machine)
 {
     OWNED(text_builder) json = {0};
@@ -20,7 +18,7 @@ void join_file_write(struct text_builder *out, const struct machine *machine)
     machine_write(&json, machine, true);
     bytes_buffer_append(&payload, SHA256((const unsigned char *)json.data, json.length, hash), sizeof hash);
     bytes_buffer_append(&payload, json.data, json.length);
-    INVARIANT(PEM_write_bio(pem, LABEL, "", payload.data, (long)payload.length) > 0);
+    INVARIANT(PEM_write_bio(pem, JOIN_FILE_LABEL, "", payload.data, (long)payload.length) > 0);
     long length = BIO_get_mem_data(pem, &data);
     text_append_format(out, "Keep this file secret. It gives full control of a perun site.\n");
     text_append_format(out, "On %s, run: perun run --join FILE\n%.*s", machine->address, (int)length, data);
@@ -44,7 +42,7 @@ const char *join_file_parse(struct machine *out, struct text file)
     long length = 0;
     if (file.length == 0) return "is empty";
     BIO *pem = BIO_new_mem_buf(file.data, (int)file.length);
-    bool is_valid = PEM_read_bio(pem, &label, &header, &data, &length) == 1 && strcmp(label, LABEL) == 0 &&
+    bool is_valid = PEM_read_bio(pem, &label, &header, &data, &length) == 1 && strcmp(label, JOIN_FILE_LABEL) == 0 &&
                     parse_payload(out, data, (size_t)length);
     OPENSSL_free(label);
     OPENSSL_free(header);

@@ -4,6 +4,8 @@
 
 #include "cli/client/machine.h"
 
+#define JOIN_FILE_LABEL "PERUN JOIN FILE"
+
 void join_file_write(struct text_builder *out, const struct machine *machine);
 /* Returns NULL, or the problem as a static phrase such as "is damaged". The caller frees *out in either case. */
 const char *join_file_parse(struct machine *out, struct text file);

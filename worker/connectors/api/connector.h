@@ -32,7 +32,7 @@ struct connector_params { /* Owns its strings. A zeroed struct is empty. */
 /* Adds a copy of a parameter and resolves secret references. "env:PERUN_SECRET_X" becomes the value of the variable.
  * "file:NAME" becomes the content of that file in secrets_dir, or its path for file parameters such as ca_file.
  * secrets_dir may be NULL or empty. Returns ERR_NOT_FOUND, ERR_FORBIDDEN, ERR_TOO_BIG or ERR_IO with a message in
- * *why, or ERR_INVALID if a file is not regular or fails file_check_credential. */
+ * *why, or ERR_INVALID if a file is not regular, fails file_check_credential or is one of own_secrets.h. */
 MUST_CHECK int connector_params_add(struct connector_params *params, struct text name, struct text value,
                                     const char *secrets_dir, struct text_builder *why);
 /* Adds a stand-in for a reference that cannot be resolved. It differs for each reference, and is a valid URL. */

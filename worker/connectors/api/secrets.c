@@ -10,6 +10,9 @@
 #include "common/base/file.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/base/own_secrets.h"
+
+#define OWN_SECRET "it contains perun's own keys or settings; give the connector a secret of its own"
 
 static int param_from_environment(const char *variable, char **out, struct text_builder *why)
 {
@@ -45,6 +48,10 @@ static int read_secret(const char *path, const char *name, char **out, struct te
                        &content, &cause);
     while (content.length > 0 && strchr("\r\n", content.data[content.length - 1]) != NULL) content.length--;
     if (rc == 0 && content.length > LIMIT_CONNECTOR_PARAM_BYTES_MAX) rc = ERR_TOO_BIG;
+    if (own_secrets_match(path, text_builder_view(&content))) {
+        text_append_format(why, "cannot use file:%s: " OWN_SECRET, name);
+        return ERR_INVALID;
+    }
     if (rc == ERR_TOO_BIG)
         text_append_format(why, "%s exceeds the maximum length of a parameter", name);
     else if (rc != 0)
@@ -78,7 +85,15 @@ static int param_from_file(const char *secrets_dir, const char *name, bool is_pa
 }
 static int check_file(const struct connector_param *param, struct text_builder *why)
 {
-    return connector_param_is_file(text_of(param->name)) ? file_check_credential(param->name, param->value, why) : 0;
+    OWNED(text_builder) content = {0}, ignored = {0};
+    if (!connector_param_is_file(text_of(param->name))) return 0;
+    int rc = file_check_credential(param->name, param->value, why);
+    if (rc != 0 || file_load(param->value, LIMIT_CREDENTIAL_FILE_BYTES_MAX, &content, &ignored) != 0) return rc;
+    /* A connector may share the node's certificate, because TLS does not send the private key. */
+    bool is_tls_key = strstr(text_builder_cstr(&content), "PRIVATE KEY-----") != NULL;
+    if (is_tls_key || !own_secrets_match(param->value, text_builder_view(&content))) return 0;
+    text_append_format(why, "cannot use %s %s: " OWN_SECRET, param->name, param->value);
+    return ERR_INVALID;
 }
 int connector_params_add(struct connector_params *params, struct text name, struct text value, const char *secrets_dir,
                          struct text_builder *why)
