@@ -15,10 +15,10 @@ suites (BUILD:SUITE selects a build, as in asan:unit):
   sim      cluster simulation on virtual time
   models   model checks of the replication protocols
   api      the HTTP API of real coordinators and workers
-  hostile  the api tests that send malicious input
   process  clusters of real processes with a real broker
   drills   fault injection under load
-  ops      random operations and faults, simulated, on real processes and with `perun run`
+  ops      random operations and faults, simulated, on real processes and with `perun run`;
+           with asan, only on real processes
   demo     the demo of ./demo.sh
   e2e      clusters of containers; requires Docker
 
@@ -33,6 +33,7 @@ import re
 import signal
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -52,7 +53,6 @@ SUITES = [
     "ops",
     "process",
     "api",
-    "hostile",
     "sim",
     "unit",
     "lang",
@@ -63,8 +63,9 @@ SUITES = [
     "demo",
 ]
 ALL_SUITES = [
-    *(suite for suite in SUITES if suite not in ("fuzz", "hostile")),
-    "asan:hostile",
+    *(suite for suite in SUITES if suite != "fuzz"),
+    "asan:api",
+    "asan:ops",
     "asan:unit",
     "asan:fuzz",
     "asan:sim",
@@ -99,9 +100,6 @@ TEST_ENVIRONMENT = {
     "PYTHONDONTWRITEBYTECODE": "1",
     "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
     "COLUMNS": "200",
-    # The default quarantine of 256 MB spends too much time on page faults.
-    "ASAN_OPTIONS": "detect_leaks=1:abort_on_error=1:quarantine_size_mb=32",
-    "UBSAN_OPTIONS": "print_stacktrace=1:halt_on_error=1",
     "TSAN_OPTIONS": "halt_on_error=1",
 }
 
@@ -111,6 +109,7 @@ FAILURE_LINE = re.compile(
     r"(FAIL|FAILED|ERROR|SUMMARY)\b|[\w./-]+\.(c|h|py|def|md|txt|vpl)(:\d+)?: |"
     r".*(broken invariant|runtime error:|(ERROR|WARNING): \w+Sanitizer)"
 )
+SANITIZER_ERROR = re.compile(r"ERROR: |runtime error:|CHECK failed")
 FAILURE_LINES_MAX = 20
 FAILURE_LINE_LENGTH_MAX = 500
 FALLBACK_LINES = 8
@@ -220,6 +219,8 @@ def suite_jobs(suite, build):
                     ("random rows", "random_rows.py"),
                     ("equivalent rules", "equivalent_rules.py"),
                     ("neutral operators", "neutral_operators.py"),
+                    ("independent streams", "independent_streams.py"),
+                    ("spliced programs", "spliced_programs.py"),
                     ("local time", "local_time.py"),
                     ("meters", "meters.py"),
                     ("quoted keys", "quoted_keys.py"),
@@ -229,8 +230,6 @@ def suite_jobs(suite, build):
             ]
         case "api":
             return pytest_jobs(suite, build, TESTS.glob("api/*_test.py"))
-        case "hostile":
-            return pytest_jobs(suite, build, TESTS.glob("api/hostile_*_test.py"))
         case "process":
             return pytest_jobs(suite, build, TESTS.glob("process/*/*_test.py"))
         case "drills":
@@ -246,13 +245,17 @@ def suite_jobs(suite, build):
             simulated = [run, "sim", "--steps", "15", "--keys", "100", "500"]
             # The deployment of this seed has every source and sink.
             real = [run, "processes", *"--seed 531 --fanout 3 --tls on --duration 30 --keys 500 --outage 5".split()]
+            processes = Job(suite, build, {"operations, processes": real}, ["perun"])
+            # `perun run` forks while its console threads start, and its children then inherit a lock of ASan.
+            if build == "asan":
+                return [dataclasses.replace(processes, is_exclusive=True)]
             site = [run, "site", *"--seed 52 --steps 4 --rules 2 --keys 100 --sinks remote_qos2 --only".split()]
             site += "rename_file break_file rollback save_mistyped_sink kill_site kill_child".split()
             targets = "perun", "sim_server"
             return [
                 cpu_job("operations, simulated 1", [*simulated, "--seed", "2", "--deployments", "2"], *targets),
                 cpu_job("operations, simulated 2", [*simulated, "--seed", "6"], *targets),
-                Job(suite, build, {"operations, processes": real}, ["perun"]),
+                processes,
                 Job(suite, build, {"operations, perun run": site}, ["perun"]),
             ]
         case "demo":
@@ -355,6 +358,22 @@ def job_environment(build):
     return {**defaults, **os.environ, **TEST_ENVIRONMENT, "PERUN_BINARY": str(folder / "perun")}
 
 
+def execute_with_reports(title, argv, environment, detects_leaks):
+    """Like execute(), but an ASan or UBSan report of any descendant fails the command. The reports go to files, because
+    a process may have closed its standard error, or a test may expect it to die."""
+    with tempfile.TemporaryDirectory(prefix="perun-sanitizers-") as folder:
+        log = f"log_path={folder}/report"
+        options = {
+            # The default quarantine of 256 MB spends too much time on page faults.
+            "ASAN_OPTIONS": f"detect_leaks={int(detects_leaks)}:abort_on_error=1:quarantine_size_mb=32:{log}",
+            "UBSAN_OPTIONS": f"print_stacktrace=1:halt_on_error=1:{log}",
+        }
+        output, status, times = execute(title, argv, environment | options)
+        logs = [path.read_text(errors="replace") for path in sorted(pathlib.Path(folder).iterdir())]
+    reports = [log.split("Shadow bytes")[0] for log in logs if SANITIZER_ERROR.search(log)]
+    return "\n".join([output, *reports]), status or len(reports), times
+
+
 class Runner:
     """Runs builds and tests, prints one row for each, and collects the results."""
 
@@ -380,9 +399,9 @@ class Runner:
         print(f"  built  {build:<72} {times}", flush=True)
         return True
 
-    def run(self, title, argv, environment):
+    def run(self, title, argv, environment, detects_leaks=True):
         """Runs a test command. Returns True if no test failed."""
-        output, status, times = execute(title, argv, environment)
+        output, status, times = execute_with_reports(title, argv, environment, detects_leaks)
         passed, failed, skipped = parse_counts(output, status)
         outcome = "FAILED" if failed else "skip" if skipped and not passed else "ok"
         row = f"  {outcome:<6} {title:<36} {passed:>5} passed {failed:>3} failed {skipped:>3} skipped {times}"
@@ -400,7 +419,10 @@ class Runner:
 
     def run_job(self, job):
         for title, argv in job.commands.items():
-            self.run(title if job.build == "release" else f"{job.build}: {title}", argv, job_environment(job.build))
+            # Leak detection requires a graceful stop of every process, which is slow.
+            detects_leaks = job.suite not in ("api", "ops") or title.startswith("api/hostile_")
+            label = title if job.build == "release" else f"{job.build}: {title}"
+            self.run(label, argv, job_environment(job.build), detects_leaks)
 
     def run_stage(self, name, jobs, parallelism):
         if not jobs:

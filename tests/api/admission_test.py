@@ -12,6 +12,7 @@ import time
 
 import pytest
 
+from conftest import without_sanitizers
 from hostile_http_test import Reader
 from tests.harness.certificates import client_context, create_ca
 from tests.harness.cluster import Cluster, binary
@@ -160,6 +161,7 @@ FLOODS = {
 }
 
 
+@without_sanitizers
 @pytest.mark.parametrize("kind", FLOODS)
 def test_a_flood_without_a_key_stays_below_the_memory_limit_of_the_chart(kind, tmp_path):
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
@@ -184,9 +186,9 @@ def test_a_flood_without_a_key_stays_below_the_memory_limit_of_the_chart(kind, t
             with contextlib.suppress(OSError):
                 sock.send(FLOODS[kind], socket.MSG_DONTWAIT)
         wait_until(lambda: api.get("workers").status == 200, 30, "a client with a key to be served")
-        status, maps = (pathlib.Path(f"/proc/{process.pid}/{name}").read_text() for name in ("status", "maps"))
+        status = pathlib.Path(f"/proc/{process.pid}/status").read_text()
         peak_mib = int(re.search(r"VmHWM:\s+(\d+)", status)[1]) >> 10
-        assert peak_mib < 192 or re.search("lib[at]san", maps)  # Sanitizers retain freed memory.
+        assert peak_mib < 192
 
 
 def test_unfinished_bodies_share_a_budget_that_viewers_lose_first(tmp_path):

@@ -7,7 +7,9 @@ import signal
 
 import pytest
 
-from conftest import assert_error, spec
+from conftest import HAS_SANITIZERS, assert_error, spec, without_sanitizers
+from tests.harness.cluster import Cluster
+from tests.harness.preload import faulty_sin
 from tests.harness.process import wait_until
 
 LARGE = 'for i in 0..256:\n    stream S{i} = B.from(mq, topic: "in/{i}")' + '.to(mq, topic: "out")' * 20 + "\n"
@@ -35,6 +37,7 @@ def paused_compiler(coordinator):
         os.kill(child, signal.SIGCONT)
 
 
+@without_sanitizers
 def test_a_deployment_above_the_limits_is_refused(coordinator):
     response = coordinator.api.put("pipeline-groups/g?wait=0", group(1000), timeout=60)
     # On a slow machine the request deadline expires before a limit is reached.
@@ -45,9 +48,26 @@ def test_a_deployment_above_the_limits_is_refused(coordinator):
     assert coordinator.api.put("pipeline-groups/g?wait=0", group(1)).status == 201
 
 
+def test_a_crash_is_reported_as_an_internal_error():
+    with Cluster(coordinators=1, workers=0, broker=False, env=faulty_sin()) as cluster:
+        cluster.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+
+        def trial(x):
+            source = 'stream S = E.from(mq, topic: "in").emit(y: sin(x))'
+            return cluster.api().post(
+                "trial", {"source": source, "events": [{"topic": "in", "payload": f'{{"x":{x}}}'}]}
+            )
+
+        for x, fatal_signal in (1, signal.SIGSEGV), (2, signal.SIGABRT):
+            assert "perun crashed" in assert_error(trial(x), 500, "internal")["error"]
+            cluster.coordinators[0].process.wait_line(f'crashed" signal={fatal_signal:d}')
+        assert trial(0).status == 200
+
+
 def test_a_connector_can_be_deleted_during_compilation(coordinator):
+    slow_group = group(2 if HAS_SANITIZERS else 12)
     with concurrent.futures.ThreadPoolExecutor() as pool:
-        deployment = pool.submit(coordinator.api.put, "pipeline-groups/g?wait=0", group(12), timeout=60)
+        deployment = pool.submit(coordinator.api.put, "pipeline-groups/g?wait=0", slow_group, timeout=60)
         with paused_compiler(coordinator):
             assert coordinator.api.delete("connectors/mq").status == 200
         assert "mq" in assert_error(deployment.result(), 422, "invalid_vpl")["error"]
@@ -68,6 +88,7 @@ def deploy_sources(coordinator, name, *sources):
     return [d["code"] for d in response.json["diagnostics"]]
 
 
+@without_sanitizers
 def test_other_groups_do_not_count_against_the_limits(coordinator):
     """Together, these groups need more memory than one compilation may use."""
     heavy = 'const K = "' + "${a+b}" * 150 + '"\nfor i in 0..250:\n    stream S{i} = E.from(mq, topic: "in/{i}")'

@@ -1,4 +1,5 @@
 """Fixtures and helpers shared by the API tests."""
+import os
 import pathlib
 import sys
 import uuid
@@ -18,6 +19,8 @@ SOURCE = "stream Hot = Reading.where(temperature > 50.0)\n"
 # Long timeouts keep scripted workers from being declared lost. These workers send no heartbeats, and they share the
 # interpreter with a test that may block them for a second. Tests of failure detection set their own flags.
 FLAGS = ["--ping-misses", "100", "--heartbeat-timeout", "600", "--log-level", "debug"]
+HAS_SANITIZERS = "PERUN_WITH_SANITIZERS" in os.environ
+without_sanitizers = pytest.mark.skipif(HAS_SANITIZERS, reason="sanitizers change the memory use and the CPU time")
 
 
 def wait_bootstrapped(cluster):

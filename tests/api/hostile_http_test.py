@@ -739,4 +739,5 @@ def test_random_bytes_and_mutated_requests(server):
                     sock.recv(4096)
             except (OSError, socket.timeout):
                 pass
-    assert send_request(server, get()).status == 200
+    # The server is at its connection limit until it has read the ends of those connections.
+    wait_until(lambda: send_request(server, get()).status == 200, what="a free connection")

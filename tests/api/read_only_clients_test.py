@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from conftest import assert_error, spec
+from conftest import assert_error, spec, without_sanitizers
 from tests.harness.http import Api
 from tests.harness.process import wait_until
 
@@ -53,6 +53,7 @@ def post_with_retry(viewer, path, body):
     )
 
 
+@without_sanitizers
 def test_viewer_programs_are_compiled_outside_the_event_loop(keyed_cluster):
     operator, viewer = (Api(keyed_cluster.coordinators[0].url, key) for key in ("k-op", "k-view"))
     keyed_cluster.add_mqtt_connector(url="mqtt://127.0.0.1:9")
@@ -74,6 +75,7 @@ def test_viewer_programs_are_compiled_outside_the_event_loop(keyed_cluster):
     assert post_with_retry(viewer, "validate", {"source": "stream A = B"}).json["valid"]
 
 
+@without_sanitizers
 def test_cycle_detection_is_bounded(fresh_cluster):
     """Comparing each of 10,240 sinks with as many sources would exceed the compile limits."""
     api = fresh_cluster.coordinators[0].api

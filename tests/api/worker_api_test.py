@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from conftest import SOURCE, assert_error, unique
+from conftest import SOURCE, assert_error, unique, without_sanitizers
 from tests.harness.cluster import Cluster
 from tests.harness.http import Api
 from tests.harness.process import TIMEOUT_S_MIN, wait_until
@@ -191,6 +191,7 @@ def test_logs_route_streams_outputs(worker_api, create, managed):
     connection.close()
 
 
+@without_sanitizers
 def test_slow_log_client_is_told_how_many_outputs_it_missed(worker_api, create, managed):
     pipeline_id, batches, event = create(), 40, {**HOT, "fields": {**HOT["fields"], "text": "x" * 1000}}
     connection = http.client.HTTPConnection(worker_api.host, worker_api.port, timeout=TIMEOUT_S_MIN)

@@ -1,6 +1,9 @@
 """Tests the failure reports of the test runners. Reasons are repeated at the end of the output, so that a truncated log
 still contains them."""
 import os
+import subprocess
+
+import pytest
 
 import tests.run as suites
 from tests import demo
@@ -50,6 +53,18 @@ def end_of_run(capsys, *outputs):
     capsys.readouterr()
     runner.print_reasons()
     return capsys.readouterr().out.splitlines()
+
+
+@pytest.mark.parametrize(
+    "fault, report_text", [("free(p); return *p;", "heap-use-after-free"), ("return 1 << 40 * n;", "runtime error")]
+)
+def test_a_sanitizer_report_fails_a_command_that_ignores_its_child(tmp_path, fault, report_text):
+    source = f"#include <stdlib.h>\nint main(int n, char **v) {{ char *p = malloc(1); {fault} }}"
+    flags = "-fsanitize=address,undefined -static-libasan -static-libubsan -no-pie -w -xc -".split()
+    subprocess.run(["cc", *flags, "-o", tmp_path / "child"], input=source, text=True, check=True)
+    runner = suites.Runner()
+    assert not runner.run("test", ["sh", "-c", f"{tmp_path}/child 2>&-; echo 1 passed"], os.environ)
+    assert report_text in runner.failures[0][1]
 
 
 def test_summary_repeats_the_failure_lines(capsys):
