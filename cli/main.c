@@ -47,6 +47,11 @@ const char *command_config_path(void)
     return config_path;
 }
 
+void command_ignore_config(void)
+{
+    config_path = NULL;
+}
+
 void command_flush(void)
 {
     errno = 0;

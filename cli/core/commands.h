@@ -35,3 +35,4 @@ void command_flush(void);
 /* Returns the settings from the config file, or NULL if no file was given. */
 const struct map *command_config(void);
 const char *command_config_path(void); /* NULL if no config file was given. */
+void command_ignore_config(void); /* For a child process whose options differ from those of its command. */

@@ -208,6 +208,7 @@ int run_apply(void *arg)
     arguments_add_credentials(site, &arguments, site->apply_key);
     stdout = stderr;
     log_start_console();
+    command_ignore_config();
     int exit_code = client_run(&command, &applier, arguments.count, arguments.items);
     directory_watch_free(&applier.reconciler.record_dir);
     return exit_code;
