@@ -53,10 +53,9 @@ static void append_expiring(const struct auth_keys *keys, uint64_t from_ms, uint
 /* Appends the warnings about unknown fields that do, or do not, resemble a known field. */
 static void append_unknown(const struct auth_keys *keys, bool is_misspelled, struct text_builder *out)
 {
-    struct text rest = text_of(keys->warnings), line;
-    while (text_cut(rest, '\n', &line, &rest))
-        if (text_ends_with(line, "?)") == is_misspelled) /* The end of nearest_append's suggestion. */
-            text_append_format(out, "%s%.*s", out->length == 0 ? "" : "; ", TEXT_ARGS(line));
+    for (size_t i = 0; i < keys->warnings.count; i++)
+        if (keys->warnings.items[i].is_misspelled == is_misspelled)
+            text_append_format(out, "%s%s", out->length == 0 ? "" : "; ", keys->warnings.items[i].message);
 }
 
 static const char *restart_problem(struct node *node)

@@ -24,8 +24,7 @@ static void log_warning(struct text cause)
 
 static void log_unknown_fields(const struct auth_keys *keys)
 {
-    struct text rest = text_of(keys->warnings), line;
-    while (text_cut(rest, '\n', &line, &rest)) log_warning(line);
+    for (size_t i = 0; i < keys->warnings.count; i++) log_warning(text_of(keys->warnings.items[i].message));
 }
 
 /* A single coordinator needs no peers, so it does not let the holder of a removed admin key act as one. */

@@ -109,8 +109,14 @@ static void append_entry(struct text_builder *out, const struct json *entry, siz
     text_append_cstr(out, " of the key file");
 }
 
-/* Appends a line for each field that is not in `known`. A name that could be a misplaced key is not shown. */
-static void append_unknown_fields(struct text_builder *out, const struct auth_keys *keys, const char *owner,
+static void auth_warnings_free(struct auth_warnings *warnings)
+{
+    for (size_t i = 0; i < warnings->count; i++) free(warnings->items[i].message);
+    free(warnings->items);
+}
+
+/* Appends a warning for each field that is not in `known`. A name that could be a misplaced key is not shown. */
+static void append_unknown_fields(struct auth_warnings *out, const struct auth_keys *keys, const char *owner,
                                   const struct json *object, const char *const *known)
 {
     if (!json_is(object, JSON_OBJECT)) return;
@@ -127,20 +133,21 @@ static void append_unknown_fields(struct text_builder *out, const struct auth_ke
         bool is_word = name.length <= FIELD_SHOWN_BYTES_MAX && strspn(name.data, LETTERS "_-") == name.length;
         bool is_key =
             text_is(name, json_text_or(object, "key", "")) || api_key_find(keys->items, keys->count, name) != NULL;
-        text_append_format(out, "%s has an unknown field", owner);
+        struct text_builder message = {0};
+        text_append_format(&message, "%s has an unknown field", owner);
         if ((is_word || nearest.best.length > 0) && name.length <= FIELD_SHOWN_BYTES_MAX && !is_key) {
-            text_append_cstr(out, " ");
-            json_append_text(out, name);
+            text_append_cstr(&message, " ");
+            json_append_text(&message, name);
         }
-        nearest_append(&nearest, "", out);
-        text_append_cstr(out, "\n");
+        nearest_append(&nearest, "", &message);
+        out->items = mem_realloc_array(out->items, out->count + 1, sizeof *out->items);
+        out->items[out->count++] = (struct auth_warning){text_builder_take(&message), nearest.best.length > 0};
     }
 }
 
 static int add_entry(struct auth_keys *keys, const struct json *entry, struct text_builder *why)
 {
-    OWNED(text_builder) unknown = {0};
-    struct text first, rest;
+    OWNED(auth_warnings) unknown = {0};
     struct api_key key;
     const char *problem = entry_problem(keys, entry, &key);
     if (problem == NULL) {
@@ -150,21 +157,21 @@ static int add_entry(struct auth_keys *keys, const struct json *entry, struct te
     append_entry(why, entry, keys->count + 1);
     text_append_format(why, " %s", problem);
     append_unknown_fields(&unknown, keys, "It", entry, entry_fields);
-    if (text_cut(text_builder_view(&unknown), '\n', &first, &rest)) text_append_format(why, ". %.*s", TEXT_ARGS(first));
+    if (unknown.count > 0) text_append_format(why, ". %s", unknown.items[0].message);
     return ERR_INVALID;
 }
 
-static char *find_warnings(const struct auth_keys *keys, const struct json *root)
+static struct auth_warnings find_warnings(const struct auth_keys *keys, const struct json *root)
 {
-    OWNED(text_builder) lines = {0};
+    struct auth_warnings warnings = {0};
     size_t number = 0;
-    append_unknown_fields(&lines, keys, "the key file", root, file_fields);
+    append_unknown_fields(&warnings, keys, "the key file", root, file_fields);
     for (const struct json *entry = json_first(json_get(root, "keys")); entry != NULL; entry = json_next(entry)) {
         OWNED(text_builder) owner = {0};
         append_entry(&owner, entry, ++number);
-        append_unknown_fields(&lines, keys, text_builder_cstr(&owner), entry, entry_fields);
+        append_unknown_fields(&warnings, keys, text_builder_cstr(&owner), entry, entry_fields);
     }
-    return lines.length == 0 ? NULL : text_builder_take(&lines);
+    return warnings;
 }
 
 int auth_keys_parse(struct auth_keys *out, struct text file, struct text_builder *why)
@@ -283,6 +290,6 @@ void auth_keys_free(struct auth_keys *keys)
         free((char *)(uintptr_t)keys->items[i].workers);
     }
     free((void *)keys->items);
-    free(keys->warnings);
+    auth_warnings_free(&keys->warnings);
     *keys = (struct auth_keys){0};
 }

@@ -4,11 +4,21 @@
 #include "common/base/text.h"
 #include "common/net/api.h"
 
+struct auth_warning { /* An unknown field in a key file. */
+    char *message;
+    bool is_misspelled; /* The name resembles that of a known field. */
+};
+
+struct auth_warnings {
+    struct auth_warning *items;
+    size_t count;
+};
+
 struct auth_keys { /* Free with auth_keys_free. A zeroed struct has no keys, which gives every client admin access. */
     struct api_key *items;
     size_t count;
     size_t internal_count; /* The last items are the keys that `perun run` generated for its own processes. */
-    char *warnings; /* One line for each unknown field in the file, or NULL. */
+    struct auth_warnings warnings;
 };
 
 /* Parses a key file into *out, which must be zeroed. Example:

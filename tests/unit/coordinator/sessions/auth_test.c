@@ -91,7 +91,7 @@ TEST(hashed_key_is_valid_and_its_hash_is_not)
     CHECK_INT(role_of(&keys, "abc"), API_ROLE_ADMIN);
     CHECK_INT(role_of(&keys, ABC_HASH), API_ROLE_NONE);
     CHECK_INT(role_of(&keys, ""), API_ROLE_NONE);
-    CHECK(keys.warnings == NULL);
+    CHECK(keys.warnings.count == 0);
     auth_keys_free(&keys);
 }
 
@@ -123,7 +123,12 @@ TEST(unknown_fields_are_reported_without_revealing_a_key)
             "{\"key\":\"hidden\",\"role\":\"viewer\",\"nmae\":\"b\"}],\"note\":1}",
             &keys, why),
         0);
-    CHECK_STR(keys.warnings,
+    OWNED(text_builder) lines = {0};
+    for (size_t i = 0; i < keys.warnings.count; i++) {
+        text_append_format(&lines, "%s\n", keys.warnings.items[i].message);
+        CHECK(keys.warnings.items[i].is_misspelled == (i == 1 || i == 4));
+    }
+    CHECK_STR(text_builder_cstr(&lines),
               "the key file has an unknown field \"note\"\n"
               "entry 1 (ann) of the key file has an unknown field \"expires_at\" (did you mean `expires`?)\n"
               "entry 1 (ann) of the key file has an unknown field\n"
