@@ -4,7 +4,7 @@ import tempfile
 import time
 
 from bench.sizing import row
-from tests.harness.browser import Page
+from tests.harness.browser import FILES_KIB_MAX, Page
 from tests.harness.cluster import Cluster
 from tests.harness.filters import filter_program
 from tests.harness.load import Source
@@ -112,7 +112,7 @@ def run(quick):
         source.close()
     return [
         row("first_paint_ms.p50", statistics.median(painted), "ms", loads, 1000),
-        row("all_screens_unpacked_kib", size / 1024, "KiB", 1, 300),
+        row("all_screens_unpacked_kib", size / 1024, "KiB", 1, FILES_KIB_MAX),
         row("loss_shown_ms.max", max(shown_ms), "ms", kills, 1000),
         row("longest_task_ms.steady", steady, "ms", pipelines, 50),
         row("longest_task_ms.loss", max(losses), "ms", pipelines, 50),

@@ -1,12 +1,7 @@
 # Collects the dashboard's files in the build directory. The coordinator embeds each one plain and compressed.
 function(add_web_asset source name)
-  # The dashboard's own scripts are served without their comment lines. Line numbers stay the same.
-  set(filter cat)
-  if(name MATCHES [.]js$ AND source STREQUAL "${CMAKE_CURRENT_SOURCE_DIR}/${name}")
-    set(filter sed "s,^ *// .*,,")
-  endif()
   add_custom_command(OUTPUT ${name}.plain ${name}.gz DEPENDS ${source}
-                     COMMAND ${filter} ${source} > ${name}.plain
+                     COMMAND ${CMAKE_COMMAND} -E copy ${source} ${name}.plain
                      COMMAND gzip -9nc ${name}.plain > ${name}.gz VERBATIM)
   set(assets ${assets} ${CMAKE_CURRENT_BINARY_DIR}/${name}.gz PARENT_SCOPE)
 endfunction()

@@ -14,6 +14,7 @@ from .process import Process, WaitTimeout, wait_until
 
 START_TIMEOUT_S = 60
 KEY_CODES = {"Tab": 9, "Enter": 13, "Escape": 27, "End": 35, "ArrowLeft": 37, "ArrowRight": 39, "ArrowDown": 40}
+FILES_KIB_MAX = 360  # The limit for Page.file_bytes() after a visit to every screen.
 LOADED_BYTES_SCRIPT = (
     "[...performance.getEntriesByType('navigation'), ...performance.getEntriesByType('resource')]"
     ".filter(e => e.name.includes('/ui/') && !e.name.endsWith('/dygraphs.js'))"

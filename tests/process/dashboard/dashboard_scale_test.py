@@ -7,7 +7,7 @@ import random
 import pytest
 
 from tests.api.scripted_worker import ScriptedWorker
-from tests.harness.browser import Page
+from tests.harness.browser import FILES_KIB_MAX, Page
 from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
 
@@ -175,7 +175,7 @@ def test_tiles_are_reused_across_two_failovers_within_the_size_budgets(workers, 
     )
     page("HeapProfiler.collectGarbage")
     assert page("Runtime.getHeapUsage")["usedSize"] < 50e6
-    assert 0 < page.file_bytes() <= 332 * 1024
+    assert 0 < page.file_bytes() <= FILES_KIB_MAX * 1024
     assert [request for request in page.requests if not request.startswith(url + "/")] == []
     # Network errors are expected, because scripted workers have no HTTP API.
     assert [p for p in page.problems if p.get("entry", {}).get("source") != "network"] == []
