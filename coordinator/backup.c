@@ -25,7 +25,6 @@
 #include "coordinator/control/state/sharing.h"
 #include "coordinator/control/state/snapshot.h"
 #include "coordinator/node.h"
-#include "coordinator/upgrade.h"
 #include "raft/replog.h"
 
 #define FILE_BEGIN "{\"t\":\"backup\","
@@ -224,8 +223,8 @@ static int refuse_obsolete(uint32_t format, struct text_builder *why)
 {
     text_append_format(why,
                        "the backup was written by an older perun (format %u, oldest supported: %u). "
-                       "Restore it with perun 0.3.0, run the cluster with that version, and save a new backup",
-                       format, UPGRADE_PREVIOUS_FORMAT);
+                       "Restore it with the version that wrote it, and follow docs/operations/upgrade.md",
+                       format, CONTROL_FORMAT);
     return ERR_OBSOLETE;
 }
 
@@ -235,7 +234,7 @@ static int read_state(const struct backup *backup, struct bytes state, struct te
         return refuse(
             ERR_CORRUPT, why,
             "the checksum is valid, but the state cannot be read. This is a bug. Keep the file for the report");
-    return backup->header.format == CONTROL_FORMAT ? 0 : upgrade_check_backup(backup->control, state, why);
+    return 0;
 }
 
 static int read_configuration(struct backup *backup, struct bytes file, const char *passphrase,
@@ -253,7 +252,7 @@ static int read_configuration(struct backup *backup, struct bytes file, const ch
             header->version, version_text());
         return ERR_UNSUPPORTED;
     }
-    if (header->format < UPGRADE_PREVIOUS_FORMAT) return refuse_obsolete(header->format, why);
+    if (header->format < CONTROL_FORMAT) return refuse_obsolete(header->format, why);
     if (header->salt != NULL && passphrase == NULL) return 0;
     if (header->salt != NULL) backup->key = archive_derive_key(passphrase, header->salt);
     bool is_readable =

@@ -1,6 +1,4 @@
 /* Refuses the data that an upgrade cannot continue from, and explains the fix (docs/operations/upgrade.md). */
-#include "coordinator/upgrade.h"
-
 #include <stdio.h>
 
 #include "common/base/mem.h"
@@ -9,8 +7,6 @@
 
 #define SAVE_COMMAND "perun backup save upgrade.backup --passphrase-file FILE"
 #define RESTORE_COMMAND "perun backup restore upgrade.backup --passphrase-file FILE --data-dir"
-
-/* ---- Data directories ---- */
 
 static void print_cluster_steps(const char *data_dir)
 {
@@ -54,38 +50,4 @@ bool coordinator_check_data_dir(const char *data_dir, bool is_lone_site)
           "With Docker Compose, follow its section \"Upgrade with Compose\" instead of these steps.\n",
           stderr);
     return false;
-}
-
-/* ---- Backups of 0.3.0 ---- */
-
-/* 0.3.0 moved a running pipeline into a shared feed. Its state is converted when it first runs as a member. */
-static int check_line(const struct control *control, const struct json *line, struct text_builder *why)
-{
-    const struct instance *member = control_instance(control, json_text_or(line, "sharing.first_member", NULL));
-    bool is_group = strcmp(json_text_or(line, "t", ""), "group") == 0;
-    const struct group *group = is_group ? control_group(control, json_text_or(line, "id", NULL)) : NULL;
-    if (group != NULL && (group->rollout.state == ROLLOUT_ROLLING || group_is_resharding(group)))
-        text_append_format(why, "the backup was saved during an update of group %s", group->name);
-    else if (member != NULL && !member->has_run)
-        text_append_format(why, "the backup was saved while pipeline %s/%s was moving into a shared feed",
-                           member->group->name, member->name);
-    else
-        return 0;
-    text_append_cstr(why, ", which this version cannot complete. Run the cluster with perun 0.3.0 until the update has "
-                          "ended and the group is running, and save a new backup");
-    return ERR_BUSY;
-}
-
-/* Reads the snapshot itself, because `control` lacks the fields that this version has deleted. */
-int upgrade_check_backup(const struct control *control, struct bytes snapshot, struct text_builder *why)
-{
-    struct text rest = text_slice((const char *)snapshot.data, snapshot.length), source;
-    int rc = 0;
-    while (rc == 0 && text_cut(rest, '\n', &source, &rest)) {
-        struct json *line;
-        INVARIANT(json_parse_bounded(&line, source, UINT32_MAX, NULL) == 0);
-        rc = check_line(control, line, why);
-        json_free(line);
-    }
-    return rc;
 }

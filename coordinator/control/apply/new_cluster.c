@@ -26,9 +26,8 @@ static void clear_workers(struct control *c)
 static void unplace(struct change *change, struct instance *instance)
 {
     bool stays = instance->status == INSTANCE_STOPPED || instance->status == INSTANCE_QUARANTINED;
-    /* Release 0.3 kept the earlier settings of a connector after an automatic rollback. */
+    /* Only a pipeline that is being updated keeps its earlier program. */
     if (instance->roll == ROLL_NONE) update_unpin_program(instance);
-    if (instance->group->rollout.state == ROLLOUT_ROLLED_BACK) instance->group->rollout.state = ROLLOUT_DONE;
     instance_drop_prepared(change, instance);
     instance_unplace(change, instance, stays ? instance->status : INSTANCE_DEPLOYING, "the cluster was restored");
     /* The backup was taken before the state in an earlier one was loaded. That state is still needed. */

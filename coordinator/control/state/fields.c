@@ -4,7 +4,6 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
-#include "coordinator/control/state/release_0_3.h"
 
 struct item_list { /* The common layout of all FIELD_LIST fields. */
     void *items;
@@ -156,7 +155,6 @@ static int read_list(const struct json *value, const struct fields *fields, stru
     out->items = new_items(arena, count, fields->size_bytes);
     for (const struct json *item = json_first(value); item != NULL; item = json_next(item)) {
         if (!json_is(item, JSON_OBJECT)) return ERR_TYPE;
-        if (release_0_3_is_deleted_condition(item)) continue;
         void *base = (char *)out->items + out->count * fields->size_bytes;
         out->count++; /* Count the item first, so that it is freed if reading fails partway. */
         int rc = fields_read(item, fields, base, arena);

@@ -6,7 +6,6 @@
 
 #include "common/base/mem.h"
 #include "coordinator/control/state/snapshot.h"
-#include "coordinator/control/state/release_0_3.h"
 #include "coordinator/control/state/snapshot_fields.h"
 #include "coordinator/control/state/state_internal.h"
 
@@ -79,7 +78,6 @@ static int read_migration(struct control *c, const struct json *line)
 {
     struct migration *migration = mem_zalloc(sizeof *migration);
     int rc = fields_read(line, migration_fields(), migration, NULL);
-    release_0_3_hide_carriers(migration->pipeline_name);
     if (rc == 0) rc = put_new(&c->migrations, migration->id, migration);
     if (rc != 0)
         migration_free(migration);
@@ -90,13 +88,7 @@ static int read_migration(struct control *c, const struct json *line)
 
 static int read_event(struct control *c, const struct json *line)
 {
-    struct history_event *event = history_append(c);
-    int rc = fields_read(line, history_event_fields(), event, NULL);
-    if (event->subject_type == SUBJECT_PIPELINE || event->subject_type == SUBJECT_MIGRATION) {
-        release_0_3_hide_carriers(event->subject_id);
-        release_0_3_hide_carriers(event->detail);
-    }
-    return rc;
+    return fields_read(line, history_event_fields(), history_append(c), NULL);
 }
 
 /* ---- Groups and instances ---- */

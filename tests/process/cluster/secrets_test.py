@@ -498,14 +498,17 @@ def test_the_state_of_release_0_3_continues_without_its_passwords(tmp_path, back
         archive.extractall(tmp_path)
     spec = json.loads((tmp_path / "spec.json").read_text())
     secrets, state = Secrets(old="tulip-4711-secret"), tmp_path / "perun-state"
-    assert len(secrets.find({"plain": (tmp_path / "plain").read_bytes(), **files_in(state)})) > 2
+    assert len(secrets.find(files_in(tmp_path / "from-plain") | files_in(state))) > 2
     if not has_disk:
         shutil.rmtree(state)
     cluster = Cluster(coordinators=1, workers=1, keep=tmp_path, coordinator_flags=["--state-wait", 1])
     cluster.env = {"PERUN_SECRET_BROKER": f"mqtt://127.0.0.1:{cluster.broker.port}"}
     with contextlib.ExitStack() as stack:
         stack.callback(cluster.stop)
-        restore(cluster, tmp_path / backup, *["--passphrase-file", tmp_path / "passphrase"] * (backup == "encrypted"))
+        (tmp_path / f"from-{backup}").rename(cluster.coordinators[0].data_dir)
+        for node in cluster.nodes():
+            node.start()
+        cluster.wait_recovered()
         if backup == "plain":
             deploy(cluster, spec)
         # Without a broker, the worker exports the state as it has loaded it.

@@ -15,7 +15,7 @@ from tests.upgrade import stopped_cluster
 from tests.upgrade.checkpoints import simulate
 from tests.upgrade.counters import update_increase
 from tests.upgrade.stopped_cluster import BROKER_PORT, Client, FixedCluster
-from tests.upgrade.stopped_cluster import contents, fixed_ports, perun, refusal, unpack
+from tests.upgrade.stopped_cluster import contents, fixed_ports, refusal, unpack
 
 RELEASE_0_3 = ROOT / "tests/upgrade/0.3.0"
 RECENT = [ROOT / "tests/upgrade" / version for version in ("0.4.0", "0.4.1")]
@@ -83,8 +83,6 @@ def test_two_spellings_of_a_key_keep_an_active_alarm_or_else_the_newer_state():
 
 def test_a_site_reports_the_keys_with_two_spellings_in_its_journals(tmp_path):
     unpack(ROOT / "tests/upgrade/quoted_keys.tar.xz", tmp_path)
-    restore = [binary(), "backup", "restore", "site.backup", "--data-dir", "site/.perun/coordinator"]
-    subprocess.run(restore, cwd=tmp_path, check=True, capture_output=True)
 
     def causes():
         conditions = site.api.get("conditions").json["conditions"]
@@ -124,28 +122,31 @@ def follow_steps(folder, error, programs):
         subprocess.run(re.sub("^perun", binary(), command).split(), cwd=folder, check=True, capture_output=True)
 
 
-def test_a_cluster_of_0_3_continues_from_its_backup_and_its_workers(tmp_path):
+def remove_format(data_dir):
+    """A marker without a format counts as older, so the directory is refused."""
+    marker = data_dir / "node"
+    marker.write_text(re.sub(" used .*", " used", marker.read_text()))
+
+
+def test_a_cluster_continues_from_the_state_of_0_3_that_was_never_rewritten(tmp_path):
     sessions = unpack(RELEASE_0_3 / "cluster.tar.xz", tmp_path)
-    (tmp_path / "cluster.backup").rename(tmp_path / "upgrade.backup")
-    (tmp_path / "FILE").write_text("the backup is not encrypted")
     scenario = json.loads((RELEASE_0_3 / "cluster.json").read_text())
-    assert list(tmp_path.glob("w*/*.queue/*"))
     with fixed_ports(), FixedCluster(tmp_path) as cluster:
-        for coordinator in cluster.coordinators:
-            before = contents(coordinator.data_dir)
-            error = refusal(tmp_path, *coordinator.argv()[1:])
-            recovery = refusal(tmp_path, "coordinator", "recover", "--data-dir", coordinator.data_dir)
-            assert "older version" in error and "older version" in recovery and contents(coordinator.data_dir) == before
-            follow_steps(tmp_path, error, ["mv", "perun backup restore"] if coordinator.id == 1 else ["mv"])
+        # The unpacked directory is a copy, which only a single coordinator accepts.
+        del cluster.coordinators[1:], cluster.peer_urls[1:]
+        for worker in cluster.workers:
+            worker.home = cluster.coordinators[0]
         stopped_cluster.restore_shared_subscriptions(scenario["shared_subscriptions"])
         stopped_cluster.check_continues(cluster, scenario, sessions)
 
 
-def test_a_site_of_0_3_continues_from_its_backup_and_its_worker(tmp_path):
-    unpack(RELEASE_0_3 / "site.tar.xz", tmp_path)
+def test_a_site_of_an_older_format_continues_from_its_backup_and_its_worker(tmp_path):
+    unpack(RECENT[-1] / "site.tar.xz", tmp_path)
     (tmp_path / "site.backup").rename(tmp_path / "upgrade.backup")
     (tmp_path / "passphrase").rename(tmp_path / "FILE")
-    scenario, before = json.loads((RELEASE_0_3 / "site.json").read_text()), contents(tmp_path / "site")
+    shutil.rmtree(tmp_path / "site/.perun/cluster")  # A grown site prints the steps of a cluster.
+    remove_format(tmp_path / "site/.perun/coordinator")
+    scenario, before = json.loads((RECENT[-1] / "site.json").read_text()), contents(tmp_path / "site")
     error = refusal(tmp_path, "run", "site", "--port", 0)
     assert "Start the site with the previous version" in error and contents(tmp_path / "site") == before
     follow_steps(tmp_path, error, ["mv", "perun backup restore"])
@@ -167,13 +168,18 @@ def test_a_site_of_0_3_continues_from_its_backup_and_its_worker(tmp_path):
 @pytest.mark.parametrize("release", RECENT, ids=lambda path: path.name)
 def test_a_cluster_of_a_recent_release_continues_from_its_backup_and_its_workers(tmp_path, release):
     sessions = unpack(release / "cluster.tar.xz", tmp_path)
+    (tmp_path / "cluster.backup").rename(tmp_path / "upgrade.backup")
+    (tmp_path / "passphrase").rename(tmp_path / "FILE")
     scenario = json.loads((release / "cluster.json").read_text())
     assert list(tmp_path.glob("w*/*.queue/*"))
     with fixed_ports(), FixedCluster(tmp_path) as cluster:
         for coordinator in cluster.coordinators:
-            shutil.rmtree(coordinator.data_dir)
-        restore = ["backup", "restore", tmp_path / "cluster.backup", "--passphrase-file", tmp_path / "passphrase"]
-        perun(*restore, "--data-dir", cluster.coordinators[0].data_dir)
+            remove_format(coordinator.data_dir)
+            before = contents(coordinator.data_dir)
+            error = refusal(tmp_path, *coordinator.argv()[1:])
+            recovery = refusal(tmp_path, "coordinator", "recover", "--data-dir", coordinator.data_dir)
+            assert "older version" in error and "older version" in recovery and contents(coordinator.data_dir) == before
+            follow_steps(tmp_path, error, ["mv", "perun backup restore"] if coordinator.id == 1 else ["mv"])
         stopped_cluster.restore_shared_subscriptions(scenario["shared_subscriptions"])
         stopped_cluster.check_continues(cluster, scenario, sessions)
 
@@ -195,23 +201,3 @@ def test_a_site_of_a_recent_release_continues_and_accepts_its_join_file(tmp_path
         assert "site/second" in site.shell("perun backup inspect site.backup --passphrase-file passphrase")
         site.start_joined(2).wait_line("two machines")
         assert not site.has_lost_state()
-
-
-def start_rollout(lines):
-    next(line for line in lines if line["t"] == "group" and line["name"] == "grown")["rollout_state"] = "rolling"
-
-
-def start_demotion(lines):
-    (member,) = filter(None, (line.get("sharing.first_member") for line in lines))
-    next(line for line in lines if line.get("pipeline_id") == member)["has_run"] = False
-
-
-@pytest.mark.parametrize(
-    "edit, cause", [(start_rollout, "an update of group grown"), (start_demotion, "grown/first was moving")]
-)
-def test_a_backup_with_an_unfinished_change_is_refused(tmp_path, edit, cause):
-    unpack(RELEASE_0_3 / "cluster.tar.xz", tmp_path)
-    stopped_cluster.edit_backup(tmp_path / "cluster.backup", edit)
-    for command in ["inspect"], ["restore", "--data-dir", "new"]:
-        error = refusal(tmp_path, "backup", *command, "cluster.backup")
-        assert cause in error and "save a new backup" in error and not (tmp_path / "new").exists()

@@ -195,26 +195,6 @@ TEST(a_restore_is_degraded_once_it_has_waited_15_s_for_a_worker)
     world_free(&w);
 }
 
-TEST(a_snapshot_with_a_deleted_condition_loads_without_it)
-{
-    struct world w;
-    struct bytes_buffer bytes = {0};
-    CHECK(start(&w) && report(&w, CONDITION_INPUTS_LOST, 1, 1, 7) == 0 &&
-          report(&w, CONDITION_FIELD_MISMATCH, 1, 2, 0) == 0);
-    control_snapshot(w.control, &bytes);
-    char *name = memmem(bytes.data, bytes.length, "field_mismatch", 14);
-    CHECK(name != NULL);
-    memcpy(name, "field_mistyped", 14);
-    char *hash = (char *)memmem(bytes.data, bytes.length, "\"hash\":\"", 8) + 8, digits[17];
-    size_t body_bytes = (size_t)((uint8_t *)memrchr(bytes.data, '\n', bytes.length - 1) + 1 - bytes.data);
-    snprintf(digits, sizeof digits, "%016llx", (unsigned long long)bytes_hash(BYTES_HASH_SEED, bytes.data, body_bytes));
-    memcpy(hash, digits, 16);
-    CHECK_INT(control_restore(w.control, bytes_buffer_view(&bytes)), 0);
-    CHECK(condition(&w, CONDITION_INPUTS_LOST).is_present && !condition(&w, CONDITION_FIELD_MISMATCH).is_present);
-    bytes_buffer_free(&bytes);
-    world_free(&w);
-}
-
 static enum severity worst(struct world *w)
 {
     struct instance_health health;
