@@ -20,14 +20,18 @@ jobs:
         set: [core, rest]
     container:
       image: debian:12
-      # The tests create network namespaces and start their own Docker engine.
-      options: --privileged --init
+      # The tests create network namespaces, and the job runs its own Docker engine.
+      options: --privileged --init --cgroupns=host
       volumes: [/var/lib/docker]
+      env:
+        DOCKER_HOST: unix:///run/job-docker.sock
+        PERUN_REQUIRE_DOCKER: "1"
     steps:
       - name: Install the prerequisites
         run: apt-get update && apt-get install -y git ca-certificates python3 docker.io docker-compose
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/engine
       - run: ./test.sh ${{ matrix.set }}
 
   readme:

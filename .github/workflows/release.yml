@@ -25,14 +25,23 @@ jobs:
         release: [bookworm, trixie]
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 45
-    # The job's container can use the runner's Docker engine.
-    container: debian:${{ matrix.release }}
+    timeout-minutes: 60
+    container:
+      image: debian:${{ matrix.release }}
+      # The job runs its own Docker engine.
+      options: --privileged --init --cgroupns=host
+      volumes: [/var/lib/docker]
+      env:
+        DOCKER_HOST: unix:///run/job-docker.sock
     steps:
       - name: Install the prerequisites
         run: apt-get update && apt-get install -y git ca-certificates docker.io
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Run the core tests on ARM, which the CI workflow does not cover
+        if: runner.arch == 'ARM64'
+        run: ./test.sh
+      - run: .ci/engine
       - run: deploy/release dist
       - name: Keep only the archive of Debian 12, on which CI tests it
         if: matrix.release != 'bookworm'

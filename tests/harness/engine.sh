@@ -2,6 +2,7 @@
 # Shell functions that find Docker and Compose and clean up after a container suite. Source this file.
 # The caller must set `root`, `suite` (the suite name) and `results` (the output directory). This file sets `project`.
 # find_engine sets `compose` to the Compose command, or skips the suite if Docker is not available.
+# If PERUN_REQUIRE_DOCKER is set, a missing engine fails the suite instead.
 # PERUN_COMPOSE selects the Compose version. The default is v2 if it is installed, otherwise v1.
 #   v2     Compose v2, obtained by docker/compose-v2.sh if it is not installed
 #   v1     docker-compose 1.29
@@ -55,9 +56,15 @@ find_compose() {
         *) echo "PERUN_COMPOSE must be v1, v2 or other" >&2; exit 2 ;;
     esac
 }
+exit_without_engine() {
+    [ -n "${PERUN_REQUIRE_DOCKER:-}" ] || skip "$1"
+    echo "FAIL $suite: $1"
+    echo "0 passed, 1 failed, 0 skipped"
+    exit 1
+}
 find_engine() {
-    command -v docker >/dev/null || skip "docker is not installed"
-    engine_is_up || start_engine || skip "the Docker daemon is not available"
+    command -v docker >/dev/null || exit_without_engine "docker is not installed"
+    engine_is_up || start_engine || exit_without_engine "the Docker daemon is not available"
     find_compose
 }
 # Removes all resources of a project. `compose down` misses services from other Compose files and, in v2, from inactive

@@ -38,6 +38,11 @@ def has_engine():
     )
 
 
+needs_engine = pytest.mark.skipif(
+    not os.environ.get("PERUN_REQUIRE_DOCKER") and not has_engine(), reason="the Docker daemon is not available"
+)
+
+
 class Machine:
     """Context manager for a container that runs systemd. Call the object to run a command in the container."""
 
@@ -112,7 +117,7 @@ def make_package(folder, version):
     return package
 
 
-@pytest.mark.skipif(not has_engine(), reason="the Docker daemon is not available")
+@needs_engine
 def test_the_installer_waits_for_each_lock_of_the_package_manager(tmp_path):
     run(ROOT / "docker/base-image.sh", env={**os.environ, "BASE_IMAGE": BASE_IMAGE})
     command, files = ["docker", "run", "--rm", "-v", f"{ROOT}/.ci:/ci:ro"], {}
@@ -231,7 +236,7 @@ def check_site(machine, package):
     machine("systemctl", "stop", "first")
 
 
-@pytest.mark.skipif(not has_engine(), reason="the Docker daemon is not available")
+@needs_engine
 def test_install_start_upgrade_and_purge(tmp_path):
     package = make_package(tmp_path, "0.1.0")
     depends = run("dpkg-deb", "--field", package, "Depends").strip()
