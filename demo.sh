@@ -7,5 +7,8 @@ cd "$(dirname "$0")"
 .ci/install build
 [ -f build/release/build.ninja ] || cmake --preset release >/dev/null
 [ -x build/release/perun ] || echo "building; this takes a few minutes"
-cmake --build build/release --target perun -- -k 1 | tail -n 1
+if ! output=$(cmake --build build/release --target perun 2>&1); then
+    grep -v '^\[[0-9]*/[0-9]*\] ' <<<"$output" >&2  # Omits the progress lines.
+    exit 1
+fi
 exec /usr/bin/python3 tests/demo.py "$@"

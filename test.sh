@@ -3,5 +3,5 @@
 # `./test.sh --help` lists the suites. The last line of the output is `N passed, N failed`.
 set -euo pipefail
 cd "$(dirname "$0")"
-[ -x /usr/bin/python3 ] || .ci/install core
+if [ ! -x /usr/bin/python3 ] || ! command -v apt-get >/dev/null; then .ci/install core; fi
 exec /usr/bin/python3 tests/run.py --install "$@"
