@@ -26,6 +26,8 @@ QUICK = {"rounds": 3, "kills": 10, "restarts": 3, "minutes": 3, "commands_s": 5}
 SLICE_S = 2
 CONNECTIONS = 128  # Number of concurrent writers in the throughput test.
 WRITES_S, PENDING_MAX = 500, 200
+# etcd holds a write for 7 s if it has forwarded it to a dead leader. Such writes must not fill all pending slots.
+FAILOVER_TIMEOUT_S = 0.75 * PENDING_MAX / WRITES_S
 NAME = "bench"
 ETCD_EVERY = 5  # Measure etcd failover only in every Nth round, because its elections take at least a second.
 
@@ -277,12 +279,12 @@ def commits(clusters, rounds):
 
 class WriteLoad:
     """Open-loop load generator. Starts a write every 2 ms, round-robin across members, and records the acknowledgement
-    times."""
+    times. Abandons a write that has no response after `timeout_s`."""
 
-    def __init__(self, urls, request):
+    def __init__(self, urls, request, timeout_s=None):
         self.method, self.path, self.before, self.after = request
         self.urls, self.idle = [urllib.parse.urlsplit(url) for url in urls], {}
-        self.started_count = 0
+        self.started_count, self.timeout_s = 0, timeout_s
         self.acknowledged = []  # (start, end) pairs in monotonic seconds, ordered by end.
 
     async def _write(self, url):
@@ -298,14 +300,14 @@ class WriteLoad:
                 f"{self.method} {self.path} HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n"
                 f"content-length: {len(body)}\r\n\r\n{body}".encode()
             )
-            head = (await reader.readuntil(b"\r\n\r\n")).lower()
+            head = (await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), self.timeout_s)).lower()
             if not head.startswith(b"http/1.1 200"):
                 writer.close()
                 return
             await reader.readexactly(int(re.search(rb"content-length: (\d+)", head)[1]))
             self.acknowledged.append((began, time.monotonic()))
             idle.append((reader, writer))
-        except (OSError, asyncio.IncompleteReadError):
+        except (OSError, asyncio.IncompleteReadError, asyncio.TimeoutError):
             writer.close()
 
     async def _run(self, is_done):
@@ -332,7 +334,7 @@ class WriteLoad:
 def gap_ms(group, signal_number):
     """Signals the leader and returns the longest gap in ms between acknowledged writes during the failover."""
     leader = group.leader()
-    writes = WriteLoad([m.url for m in group.members if m is not leader], group.write)
+    writes = WriteLoad([m.url for m in group.members if m is not leader], group.write, FAILOVER_TIMEOUT_S)
     times = {}  # When the signal was sent and when the process exited.
 
     def is_done():
