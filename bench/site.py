@@ -26,9 +26,9 @@ from tests.harness.preload import slow_disk
 from tests.harness.process import Process, free_port, wait_until
 from tests.harness.run_process import RunProcess
 
-FULL = {"steady_rounds": 5, "rounds": 3, "idle_seconds": 4, "slides": 3, "kills": 21}
-QUICK = {"steady_rounds": 2, "rounds": 1, "idle_seconds": 2, "slides": 2, "kills": 5}
-RATE, BURST_RATE, ALARM_RATE, PAYLOAD_BYTES = 1000, 50000, 10, 105
+FULL = {"steady_rounds": 5, "rounds": 3, "idle_seconds": 4, "slides": 3, "kills": 21, "small_seconds": 243}
+QUICK = {"steady_rounds": 2, "rounds": 1, "idle_seconds": 2, "slides": 2, "kills": 5, "small_seconds": 30}
+RATE, SMALL_RATE, BURST_RATE, ALARM_RATE, PAYLOAD_BYTES = 1000, 10, 50000, 10, 105
 READINGS = 25  # Per average.
 SYNC_MS, WINDOW_RULES, SLIDE_S = 50, 80, 10
 
@@ -216,6 +216,19 @@ def unsynced(sizes):
     return comparison("unsynced", steady_samples(sizes["rounds"], {"PERUN_STATE_SYNC": "false"}))
 
 
+def small(sizes):
+    """Measures only this build. A full run lasts for one average per sensor."""
+    if not has_loop_devices():
+        return []
+    with Rig() as rig:
+        rig.start(binary(), THREE_RULES, three_rules_results, stock_broker, has_device=True)
+        rig.send(RATE, 1)  # Exclude one-time costs.
+        written = rig.device_bytes()
+        events = len(rig.send(SMALL_RATE, sizes["small_seconds"]))
+        daily_gb = (rig.device_bytes() - written) / events * SMALL_RATE * 86400 / 1e9
+    return [row("small.device_writes", daily_gb, "GB/day", events)]
+
+
 def idle_cost(rig, seconds):
     def usage():
         return time.monotonic(), rig.status_total("voluntary_ctxt_switches", "task/*/status"), rig.cpu_seconds()
@@ -330,4 +343,4 @@ def takeover(sizes):
 
 
 def run(quick, only=None):
-    return run_parts([steady, unsynced, idle, slow_alarms, slow_input, takeover], only, QUICK if quick else FULL)
+    return run_parts([steady, unsynced, small, idle, slow_alarms, slow_input, takeover], only, QUICK if quick else FULL)

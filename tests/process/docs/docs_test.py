@@ -229,7 +229,7 @@ def test_readme_rule_deploys_with_curl_and_alerts(single, tmp_path):
     assert len(steps) == 5
     timestamp = re.compile(r'"timestamp":"[^"]+"')
     for command, expected in steps:
-        local = command.replace("http://localhost:9100", single.peer_urls[0])
+        local = command.replace("http://localhost:9130", single.peer_urls[0])
         local = local.replace(
             '{"host":"mosquitto"}', json.dumps({"host": "127.0.0.1", "port": str(single.broker.port)})
         )

@@ -5,6 +5,9 @@ import re
 import shlex
 import subprocess
 
+import pytest
+import yaml
+
 from tests.harness.cluster import RELAXED_PINGS, Broker, binary
 from tests.harness.postgres import PASSWORD, Postgres
 from tests.harness.process import ROOT, Process, free_port, wait_until
@@ -95,3 +98,27 @@ def test_the_readme_starts_a_site_as_the_tutorial_does():
         r"^((?:perun (?:init|run)|mosquitto_pub) .*?)(?: +#|$)", (ROOT / "README.md").read_text(), re.M
     )
     assert len(commands) == 3 and all(command + "\n" in TUTORIAL for command in commands)
+
+
+def test_the_readme_leaves_the_ports_of_its_compose_section_free(tmp_path):
+    """Runs "Get started" with its own ports in a network namespace, and then evaluates the Compose section's ports."""
+    isolated = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
+    if subprocess.run([*isolated, "true"], capture_output=True, check=False).returncode != 0:
+        pytest.skip("namespaces are not available")
+    readme = (ROOT / "README.md").read_text()
+    broker, init, run, publish, export = re.findall(
+        r"^((?:/usr/sbin/mosquitto|perun init|perun run site|mosquitto_pub|export COMPOSE_FILE).*?)(?: +#|$)",
+        readme,
+        re.M,
+    )
+    services = yaml.safe_load((ROOT / re.search(r"COMPOSE_FILE=(\S+)", export)[1]).read_text())["services"].values()
+    mappings = [mapping for service in services if "profiles" not in service for mapping in service.get("ports", [])]
+    script = f"""ip link set lo up; {broker}; {init}; {run} &
+        until perun get alarms | grep oven1; do {publish} || true; sleep 0.2; done
+        ss -Hltn >listening; {export}; echo {" ".join(mappings)} >published"""
+    env = {**os.environ, "PATH": f"{os.path.dirname(binary())}:{os.environ['PATH']}"}
+    subprocess.run([*isolated, "bash", "-ec", script], cwd=tmp_path, env=env, timeout=120, check=True)
+    taken = set(re.findall(r":(\d+) ", (tmp_path / "listening").read_text()))
+    published = dict(re.findall(r":(\d+):(\d+)", (tmp_path / "published").read_text()))
+    assert {"1883", "9100"} <= taken and taken.isdisjoint(published)
+    assert {published.get(port) for port in re.findall(r"localhost:(\d+)", readme)} == {"9100"}
