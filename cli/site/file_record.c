@@ -38,6 +38,7 @@ void file_record_put(struct file_record *record, const char *key, struct file_en
     *copy = entry;
     copy->file = arena_text(&record->arena, text_of(entry.file)).data;
     if (entry.cause != NULL) copy->cause = arena_text(&record->arena, text_of(entry.cause)).data;
+    if (entry.removal_fix != NULL) copy->removal_fix = arena_text(&record->arena, text_of(entry.removal_fix)).data;
     map_put_cstr(&record->entries, key, copy);
 }
 
@@ -89,9 +90,10 @@ static void put_entry(struct json_writer *w, const char *key, const struct file_
     json_field_u64(w, "content", entry->content);
     json_field_u64(w, "deployed", entry->deployed);
     if (entry->cause != NULL && entry->state != FILE_IN_EFFECT) {
-        json_field_cstr(w, "condition", condition_def(states[entry->state].condition).key);
+        enum condition_type type = entry->removal_fix != NULL ? CONDITION_FILE_REMOVED : states[entry->state].condition;
+        json_field_cstr(w, "condition", condition_def(type).key);
         json_field_cstr(w, "cause", entry->cause);
-        json_field_cstr(w, "fix", states[entry->state].fix);
+        json_field_cstr(w, "fix", entry->removal_fix != NULL ? entry->removal_fix : states[entry->state].fix);
     }
     json_end_object(w);
 }

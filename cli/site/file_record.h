@@ -23,6 +23,7 @@ struct file_entry { /* A zeroed entry describes a part that was never seen. The 
     uint64_t since_ms; /* The wall time at which the state began. */
     const char *file;
     const char *cause; /* Describes the state for health conditions. NULL if there is nothing to report. */
+    const char *removal_fix; /* Set if the file of a pipeline has disappeared. It is not read back from disk. */
 };
 
 struct file_record { /* A zeroed struct is empty. */

@@ -158,6 +158,17 @@ static enum file_state decide_orphan(const struct pass *pass, const struct file_
     return pass->r->apply.prunes && before->accepted != 0 && (pass->is_save || is_retry) ? FILE_DUE : FILE_MISSING;
 }
 
+/* The advice avoids `perun apply --prune`, which would also undo the API's changes to other rules. */
+static void keep_orphan(const struct spec_item *item, struct part *orphan, bool is_alone)
+{
+    OWNED(text_builder) fix = {0};
+    text_append_cstr(
+        &fix, "to keep it, restore its file ('perun export' prints the program); to delete it with its state, run: ");
+    deployed_append_delete_command(
+        &fix, &(struct deployed_pipeline){.group = item->name, .name = orphan->name, .is_alone = is_alone});
+    part_settle(orphan, PART_SKIPPED, fix.data);
+}
+
 /* Adds the part's entry to the new record, and leaves the part pending only if it is due. */
 static int decide_part(struct pass *pass, const struct spec_item *item, struct part *part)
 {
@@ -175,11 +186,13 @@ static int decide_part(struct pass *pass, const struct spec_item *item, struct p
     bool is_accepted = state == FILE_IN_EFFECT || state == FILE_OVERRIDDEN;
     file_record_put(&pass->after, key.data,
                     (struct file_entry){state, is_accepted ? facts.content : before->accepted, facts.content,
-                                        facts.deployed, 0, part->path, state == FILE_REJECTED ? before->cause : NULL});
+                                        facts.deployed, 0, part->path, state == FILE_REJECTED ? before->cause : NULL,
+                                        NULL});
     /* Applying an unchanged program makes the coordinator read its time zones again. */
     bool refreshes_zones = state == FILE_IN_EFFECT && part->has_zones && (pass->is_save || before->state == FILE_DUE);
     if (!part_has_failed(part) || state == FILE_OVERRIDDEN)
         part->status = state == FILE_DUE || refreshes_zones ? PART_PENDING : PART_SKIPPED;
+    if (part->kind == PART_ORPHAN && state == FILE_MISSING) keep_orphan(item, part, false);
     pass->has_work |= part->status == PART_PENDING || (part->rule != NULL && is_accepted && facts.deployed != 0);
     return exit_code;
 }
@@ -247,12 +260,15 @@ static void record_part(struct pass *pass, const struct spec_item *item, const s
     append_key(&key, item, part);
     const struct file_entry *before = file_record_get(&pass->before, key.data);
     struct file_entry entry = *file_record_get(&pass->after, key.data);
-    entry.file = part->path;
+    bool had_file = part->kind == PART_ORPHAN && before->accepted != 0;
+    entry.file = had_file ? before->file : part->path;
     if (part->status == PART_STORED)
         entry = (struct file_entry){.accepted = entry.content, .content = entry.content, .file = part->path};
     if (part->status == PART_REJECTED || part->status == PART_UNUSED) entry.state = FILE_REJECTED;
     if (part->status == PART_DEFERRED && entry.state != FILE_UNWATCHED) entry.state = FILE_DUE;
     if (part->status == PART_SKIPPED && entry.state == FILE_DUE) entry.state = FILE_MISSING; /* Pruning was refused. */
+    /* A file that cannot be read may still define the pipeline. */
+    if (had_file && entry.state == FILE_MISSING && pass->items.failed_files.count == 0) entry.removal_fix = part->error;
     append_cause(&cause, key.data, &entry, part);
     entry.cause = cause.length == 0 ? NULL : cause.data;
     entry.since_ms = entry.state == before->state && before->since_ms != 0 ? before->since_ms : clock_wall_ms();
@@ -302,7 +318,7 @@ static void add_groups_without_files(struct pass *pass, const struct deployed *d
                         p->group, pass->r->path, p->group);
         }
         struct part *orphan = parts_add(&item->parts, PART_ORPHAN, p->name, pass->r->path);
-        orphan->status = PART_SKIPPED;
+        keep_orphan(item, orphan, p->is_alone);
         append_key(&key, item, orphan);
         uint64_t accepted = file_record_get(&pass->before, key.data)->accepted;
         file_record_put(&pass->after, key.data, (struct file_entry){.state = FILE_MISSING, .accepted = accepted});
@@ -361,9 +377,20 @@ static void print_overrides(const struct pass *pass)
     MAP_EACH (e, &pass->after.entries) {
         const struct file_entry *entry = e->value;
         if (entry->state == FILE_OVERRIDDEN && entry->cause != NULL && warnings_is_new("%s", entry->cause))
-            screen_log("%s: %s; that change stays until you edit the file or run 'perun apply'", entry->file,
-                       entry->cause);
+            screen_log("%s: %s; that change stays until you edit the file or run 'perun apply %s'", entry->file,
+                       entry->cause, entry->file);
     }
+}
+
+/* Names single files, because applying their folder would undo the API's changes to other rules. */
+static void print_refused_files(struct pass *pass)
+{
+    OWNED(map) paths = {0};
+    for (size_t i = 0; i < pass->items.count; i++)
+        PARTS_EACH (part, &pass->items.items[i].parts)
+            if (part_has_failed(part) && part->kind != PART_ORPHAN) map_put_cstr(&paths, part->path, part);
+    MAP_EACH (path, &paths)
+        fprintf(stderr, "If a flag is suggested above, add it to 'perun apply %s' in another terminal.\n", path->key);
 }
 
 struct reconciliation reconcile(struct reconciler *r, bool is_save, bool is_verbose)
@@ -383,6 +410,7 @@ struct reconciliation reconcile(struct reconciler *r, bool is_save, bool is_verb
     const char *output = is_verbose ? "" : capture_end(&capture);
     result.must_retry |= !save_record(&pass, &pass.after);
     if (pass.has_new_outcome) fputs(output, stderr);
+    if (is_verbose && strcmp(r->path, "-") != 0) print_refused_files(&pass);
     print_overrides(&pass);
     if (is_verbose && result.exit_code == EXIT_OK) warnings_forget_resolved();
     return result;

@@ -284,7 +284,7 @@ groups:
         for: 60s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.file }}: a file of 'perun run' is not in effect."
+          summary: "{{ $labels.file }}: file_not_applied; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perunfilenotapplied
       - alert: PerunKeysNeedAttention
         expr: max by (file) (perun_cluster_condition{type="keys_need_attention"}) > 0

@@ -361,6 +361,40 @@ def test_other_changes_stay_until_the_file_changes_or_is_applied(tmp_path, plant
         assert pipelines() == ["hot", "total"]
 
 
+def test_the_advice_for_a_refused_file_keeps_the_changes_to_other_rules(tmp_path, plant):
+    with RunProcess(tmp_path, "site", "--watch") as site:
+        edited = (plant.site / "too-hot.vpl").read_text() + "# edited\n"
+        site.api.put("pipelines/site/too-hot?wait=9", {"source": edited}).require_success()
+        assert plant.add_one() == 1
+        counter = TOTAL.replace("sum(v)", "count()")
+        advice = save(site, plant.site / "total.vpl", counter, "If a flag is suggested")
+        command = re.search("'perun (.*)'", advice)[1].split()
+        assert perun(tmp_path, *command, "--allow-state-reset", "--server", site.url).returncode == 0
+        assert site.api.get("pipeline-groups/site").json["sources"] == {"too-hot": edited, "total": counter}
+
+
+@pytest.mark.parametrize("file", ["site/total.vpl", "site/hall/total.vpl"])
+def test_doctor_warns_about_a_rule_whose_file_is_gone(tmp_path, plant, file):
+    rule, never_had_a_file = tmp_path / file, ("site", "file_overridden")
+    rule.parent.mkdir(exist_ok=True)
+    (plant.site / "total.vpl").rename(rule)
+    with RunProcess(tmp_path, "site", "--watch") as site:
+        site.api.put("pipelines/site/extra?wait=9", {"source": "stream Beat = timer(1h)"}).require_success()
+        rule.unlink()
+        expect_files(site, never_had_a_file, (file, "file_not_applied"))
+        rule.write_text(TOTAL)
+        expect_files(site, never_had_a_file)
+        assert site.api.get("conditions").json["health"] == "healthy"
+        rule.unlink()
+        save(site, plant.site / "sum.vpl", TOTAL.replace("Total", "Sum"), "pipeline sum: created")
+    with site:
+        doctor = perun(tmp_path, "doctor", "--server", site.url)
+        assert doctor.returncode == 1 and f"{file}: a rule is still deployed" in doctor.stdout, doctor
+        command = re.search(r"restore its file.*? perun (delete \w+ \S+)", " ".join(doctor.stdout.split()))[1].split()
+        assert perun(tmp_path, *command, "--server", site.url).returncode == 0
+        expect_files(site, never_had_a_file)
+
+
 def test_a_start_refreshes_the_time_zones_of_the_files_that_are_in_effect(tmp_path, plant):
     def rule(topic):
         return (
