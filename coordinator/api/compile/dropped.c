@@ -44,12 +44,27 @@ static bool inherits_inputs(const struct program_connector *next, const struct p
            (is_new || text_equal(old->name, next->name) || feed_shares_connection(old, next));
 }
 
+/* True if `next` is `old` or a part of it, on the same connector. */
+static bool is_within(const struct program *after, const struct program_subscription *next,
+                      const struct program *before, const struct program_subscription *old)
+{
+    return next->is_table_only == old->is_table_only &&
+           text_equal(after->connectors[next->connector].name, before->connectors[old->connector].name) &&
+           old->topics->covers(old->filter, next->filter);
+}
+
 /* The topics of a lookup table do not count, because the next version loads the tables that it needs. */
 static void append_topics(struct text_builder *out, const struct program *before, const struct program *after)
 {
     uint32_t old_count, next_count;
     struct program_subscription *old = program_subscriptions(before, &old_count);
     struct program_subscription *next = program_subscriptions(after, &next_count);
+    bool adds_topics = false;
+    for (uint32_t k = 0; k < next_count; k++) {
+        bool is_added = !next[k].is_table_only;
+        for (uint32_t i = 0; is_added && i < old_count; i++) is_added = !is_within(after, &next[k], before, &old[i]);
+        adds_topics |= is_added;
+    }
     for (uint32_t i = 0; i < old_count; i++) {
         bool is_dropped = !old[i].is_table_only;
         for (uint32_t k = 0; is_dropped && k < next_count; k++)
@@ -57,7 +72,11 @@ static void append_topics(struct text_builder *out, const struct program *before
                          !inherits_inputs(&after->connectors[next[k].connector], &before->connectors[old[i].connector],
                                           before) ||
                          !next[k].topics->covers(next[k].filter, old[i].filter);
-        if (is_dropped) text_append_format(out, "\t%.*s\n", TEXT_ARGS(old[i].filter));
+        bool is_narrowed = false;
+        for (uint32_t k = 0; is_dropped && !adds_topics && k < next_count; k++)
+            is_narrowed |= is_within(after, &next[k], before, &old[i]);
+        if (is_dropped)
+            text_append_format(out, "%s\t%.*s\n", is_narrowed ? DROPPED_NARROWED : "", TEXT_ARGS(old[i].filter));
     }
     free(old);
     free(next);

@@ -5,6 +5,7 @@
 
 #include "common/base/clock.h"
 #include "common/catalog/connector_type.h"
+#include "coordinator/api/compile/dropped.h"
 #include "coordinator/api/handler.h"
 #include "coordinator/api/routes/alarms.h"
 #include "coordinator/control/plan/liveness.h"
@@ -123,16 +124,18 @@ static bool has_condition(const struct instance *instance, enum condition_type t
     return record != NULL && health_is_present(record, instance->current.epoch, clock_wall_ms());
 }
 
-/* A direct pipeline has no queue of its own, so its backlog is at the broker. */
-static bool lags_behind_broker(const struct instance *instance)
+/* A direct pipeline has no queue of its own, so its backlog is at the broker. If its filter is too wide, it can
+ * never catch up, so it accepts a narrower one. */
+static bool lags_behind_broker(const struct instance *instance, bool is_narrowed)
 {
     if (!instance_has_feed(instance) && instance_is_running(instance))
-        return has_condition(instance, CONDITION_FALLING_BEHIND) || has_condition(instance, CONDITION_STALLED);
+        return !is_narrowed &&
+               (has_condition(instance, CONDITION_FALLING_BEHIND) || has_condition(instance, CONDITION_STALLED));
     return text_ends_with(text_of(instance_error(instance)), CONDITION_CATCHING_UP);
 }
 
 /* The broker may hold inputs of a pipeline that is not running, even without a reported backlog. */
-static bool check_topics(struct request *req, const struct instance *instance, struct text filter)
+static bool check_topics(struct request *req, const struct instance *instance, struct text filter, bool is_narrowed)
 {
     OWNED(text_builder) backlog = {0};
     const char *fix = "Let it catch up";
@@ -147,7 +150,7 @@ static bool check_topics(struct request *req, const struct instance *instance, s
     } else if (is_restarting(req, instance)) {
         if (wait_for_report(req)) return false;
         text_append_cstr(&backlog, "is still starting");
-    } else if (lags_behind_broker(instance)) {
+    } else if (lags_behind_broker(instance, is_narrowed)) {
         text_append_cstr(&backlog, "lags behind its broker");
     } else {
         if (!describe_backlog(req, instance, INPUTS, &backlog)) return false;
@@ -166,8 +169,9 @@ static bool check_edit(struct request *req, const struct instance *instance, con
     struct text line, connector, name;
     for (struct text rest = text_of(dropped); text_cut(rest, '\n', &line, &rest);) {
         if (!text_cut(line, '\t', &connector, &name)) continue;
-        bool is_safe = connector.length == 0
-                           ? check_topics(req, instance, name)
+        bool is_narrowed = text_is(connector, DROPPED_NARROWED);
+        bool is_safe = connector.length == 0 || is_narrowed
+                           ? check_topics(req, instance, name, is_narrowed)
                            : check_table(req, instance, arena_text(&req->arena, connector).data, name);
         if (!is_safe) return false;
     }
@@ -206,7 +210,7 @@ bool api_check_connector_backlogs(struct request *req, const struct connector_sp
     MAP_EACH (entry, &backend_control(req->backend)->instances) {
         const struct instance *instance = entry->value;
         if (instance_is_carrier(instance) || !instance_uses(instance, stored->name)) continue;
-        if (!check_topics(req, instance, before)) return false;
+        if (!check_topics(req, instance, before, after.length > 0 && syntax->covers(before, after))) return false;
     }
     return true;
 }
