@@ -847,6 +847,8 @@ void pipeline_input(struct pipeline *p, uint32_t route, struct text topic, struc
             return;
         }
         read_original(p, source, source, result);
+    } else {
+        result->has_no_source = true;
     }
     end_input(p, result);
 }

@@ -194,6 +194,7 @@ struct pipeline_result {
      */
     bool is_late;
     bool is_for_other_replica; /* The event was filtered because it belongs to another replica. */
+    bool has_no_source; /* The input is unrouted because no source reads its topic. */
     union {
         struct bytes rejected; /* For a rejected or late input, the payload or array element. */
         /* For an unrouted input, its event type if the program does not define that type. Otherwise empty. */

@@ -3,6 +3,7 @@ import collections
 import contextlib
 import itertools
 import json
+import re
 import threading
 
 from .cluster import pipeline_specs
@@ -120,6 +121,11 @@ class Site(contextlib.ExitStack):
     def do(self, action, name):
         """Pauses, resumes or resets one pipeline. `action` is the last segment of the route."""
         self.api.post(f"pipeline-groups/g/{action}?wait=9&pipeline={name}", {}).require_success()
+
+    def skipped(self, name):
+        """Returns the number of queued inputs that the pipeline reports as skipped by an edit."""
+        causes = [c["cause"] for c in self.placement(name)["conditions"] if c["severity"] == "info"]
+        return sum(map(int, re.findall(r"skipped about (\d+) queued input", str(causes))))
 
     def assert_shared(self):
         feeds = {placement["feed_id"] for placement in self.cluster.placements_of("g").values()}

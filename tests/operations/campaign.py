@@ -358,10 +358,22 @@ class Campaign:
         resets = sum(c["count"] for c in counted if c["type"] in RESETS)
         assert resets >= pipeline.resets, f"{pipeline.name} has conditions for {resets} of {pipeline.resets} resets"
         assert all(c["type"] in (*RESETS, "outputs_lost") for c in counted), f"false alarm: {counted}"
+        for reset in (c for c in counted if c["type"] in RESETS):
+            is_skip = (reset["cause"] or "").startswith("skipped about")
+            assert pipeline.has_dropped_topic if is_skip else pipeline.resets, f"false alarm: {reset}"
         lost = sum(c["count"] for c in counted if c["type"] == "outputs_lost")
         undelivered = pipeline.oracle.count_undelivered() if pipeline.oracle.may_discard else pipeline.discarded
         assert lost <= undelivered, f"{pipeline.name} reports {lost} lost outputs, but only {undelivered} are missing"
         return lost < undelivered and f"{pipeline.name} reports {lost} lost outputs, but {undelivered} are missing"
+
+    def drops_problem(self):
+        """The drops of a broker belong to a connector, so the pipelines do not list them."""
+        listed = self.get("conditions")
+        if not listed:
+            return "the conditions cannot be read"
+        drops = [c for c in listed["conditions"] if c["type"] == "broker_drops"]
+        assert not drops, f"false alarm: {drops}"
+        return None
 
     def run_undisturbed(self):
         """Allows no warning, except for dirty inputs. The test's own webhook can also be too slow on a busy machine."""
@@ -520,6 +532,7 @@ class Campaign:
             yield from self.wait(lambda p=pipeline: self.condition_problem(p))
             instances = len(pipeline.view["placements"])
             assert instances == pipeline.instances, f"{pipeline.name} has {instances} instances"
+        yield from self.wait(self.drops_problem)
         for group in self.groups:
             self.check_sharing(group)
             if group.rule.may_share:

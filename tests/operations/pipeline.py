@@ -37,6 +37,7 @@ class Pipeline:
         self.instances = rule.shards
         self.expected_resets = 0
         self.resets = 0  # All reported resets.
+        self.has_dropped_topic = False  # Only then may it report skipped inputs.
         self.discarded = 0  # The results that a full buffer has discarded.
         self.explained_at_s = {}  # sink -> when it last had an output, or a reason to have none
         self.view = None  # The group's API object with the placements of this pipeline, as of the last check.

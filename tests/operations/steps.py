@@ -401,6 +401,7 @@ def change_filter(test, random, pipeline=None):
     pipeline = pipeline or random.choice(eligible_pipelines(test, change_filter))
     yield from test.quiesce(pipeline)
     pipeline.rule.is_wide = not pipeline.rule.is_wide
+    pipeline.has_dropped_topic |= not pipeline.rule.is_wide
     if pipeline.rule.is_wide:
         pipeline.oracle.expect("Marker", SIDE, RETAINED)
     test.note(f"{'widen' if pipeline.rule.is_wide else 'narrow'} the filter of {pipeline.name}")

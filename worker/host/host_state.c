@@ -174,7 +174,10 @@ void slot_refresh_state(struct pipeline_slot *slot)
         const struct channel *channel = runner->channels[i];
         enum run_state candidate = channel_state(slot->host, channel);
         is_waiting |= channel->status.is_waiting;
-        if (ranks[candidate] <= ranks[state] || (channel->is_retired && channel->status.last_error != NULL)) continue;
+        /* The coordinators refuse to drop a topic during a catch-up, so another channel's error must not hide it. */
+        bool is_catching_up = text_ends_with(text_of(channel->status.last_error), CONDITION_CATCHING_UP);
+        bool is_worse = ranks[candidate] > ranks[state] || (candidate == state && is_catching_up);
+        if (!is_worse || (channel->is_retired && channel->status.last_error != NULL)) continue;
         state = candidate;
         error = channel_error(slot->host, channel, &why);
         connector = channel->status.last_error == NULL || channel->status.is_worker_independent ? NULL : channel->name;

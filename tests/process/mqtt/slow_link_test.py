@@ -142,14 +142,75 @@ def test_an_edit_lets_a_direct_rule_catch_up_after_its_start(direct):
     wait_until(lambda: {seq for [seq] in site.results["a"]} == set(range(100)), what="all results")
 
 
-def test_an_edit_does_not_drop_the_backlog_of_a_direct_rule_that_lags(direct):
+def make_lag(site, link):
     def lags():
         return {"stalled", "falling_behind"} & {condition["type"] for condition in site.placement("a")["conditions"]}
 
-    site, link = direct
     link.delay_s = 1
     site.publish(200)
     wait_until(lags, 60, "the lag")
+
+
+def test_a_direct_rule_that_lags_accepts_only_a_narrower_filter(direct):
+    def program(*topics):
+        return "\n".join(DIRECT.replace("in/x", topic).replace("S =", f"S{i} =") for i, topic in enumerate(topics))
+
+    site, link = direct
+    site.add("a", program("in/+", "side"))
+    make_lag(site, link)
+    for topics in ["in/y"], ["side"], ["in/y", "side", "new"]:
+        assert "lags behind its broker" in site.put("a", program(*topics), "wait=0&skip_check=true").json["error"]
+    site.put("a", program("in/y", "side"), "wait=0&skip_check=true").require_success()
+    wait_until(lambda: site.skipped("a"), 60, "the report")
+    link.delay_s = 0
+    site.send("in/y", {"seq": -1})
+    wait_until(lambda: [-1] in site.results["a"], what="a result of the narrower filter")
+
+
+@pytest.mark.parametrize("neighbor", [None, "in/x", "side"], ids=["direct", "shared-topic", "own-topic"])
+def test_an_edit_during_an_outage_reports_the_skipped_inputs(direct, neighbor):
+    site, link = direct
+    program, feed = (rule("a"), "shared") if neighbor else (DIRECT, None)
+    if neighbor:
+        site.api.delete("pipeline-groups/g").require_success()
+        programs = {"a": program, "b": rule("b", neighbor)}
+        site.cluster.deploy("g", {name: {"source": source, "feed": feed} for name, source in programs.items()})
+    link.cut()
+    wait_until(lambda: "refused" in str(site.placement("a")["error"]), what="the outage")
+    site.publish(100)
+    for topic in "typo", "other":
+        epoch = site.placement("a")["epoch"]
+        site.put("a", program.replace("in/x", topic), "wait=0&skip_check=true", feed=feed).require_success()
+        wait_until(lambda e=epoch: (p := site.placement("a"))["epoch"] > e and p["error"], what="the edit")
+    link.open()
+    site.wait_group()
+    site.publish(7)  # These were never queued for the rule.
+    wait_until(lambda: site.skipped("a") == 100, what="the report")
+    assert site.results["a"] == [] and not (neighbor and site.skipped("b"))
+
+
+def test_an_unreachable_source_does_not_hide_the_catch_up_of_another(direct):
+    site, link = direct
+    far = Bridge(site.cluster.broker.port).open()
+    site.callback(far.cut)
+    site.cluster.add_mqtt_connector("far", port=str(far.port), client_id="far")
+    first = 'stream F = F0.from(far, topic: "far").to(mq, topic: "out/far")\n'
+    site.add("b", first + rule("b"))
+    far.cut()
+    link.cut()
+    site.publish(600)
+    link.delay_s = 0.2
+    link.open()
+    wait_until(lambda: CATCHING_UP in str(site.placement("b")["error"]), what="the catch-up")
+    refused = site.put("b", first + rule("b", "other"), "wait=0&skip_check=true")
+    assert refused.status == 409 and "lags behind its broker" in refused.json["error"]
+    link.delay_s = 0
+    site.check("b")
+
+
+def test_an_edit_does_not_drop_the_backlog_of_a_direct_rule_that_lags(direct):
+    site, link = direct
+    make_lag(site, link)
     refused = drop_topic(site)
     assert refused.status == 409 and "lags behind its broker" in refused.json["error"]
     site.cluster.workers[0].kill()  # The next assignment never reports the end of the condition.

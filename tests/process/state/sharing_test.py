@@ -336,6 +336,7 @@ def test_an_edit_drops_the_topics_of_a_paused_rule_only_with_consent(site, neigh
     site.do("resume", "a")
     site.send("in/x", {"seq": 5})
     site.expect("a", sums(range(6)))
+    wait_until(lambda: site.skipped("a") == 1, what="the report of the skipped input")
 
 
 def check_edit_without_workers(site, is_primary_last):

@@ -21,6 +21,7 @@
 #include "worker/runtime/feed/feed_data.h"
 #include "worker/runtime/feed/members.h"
 #include "worker/runtime/feed/replay.h"
+#include "worker/runtime/health/skips.h"
 #include "worker/runtime/input/cursor.h"
 #include "worker/runtime/input/timekeeping.h"
 #include "worker/runtime/loading/tables.h"
@@ -284,6 +285,7 @@ static void switch_to(struct runner *next, enum program_effect effect, uint64_t 
                                            .number = now_ms,
                                            .payload = bytes_buffer_view(member_program(next->member))});
     replication_expedite(next->replication);
+    skips_on_edit(next);
     replace_runner(next, effect);
 }
 

@@ -72,6 +72,7 @@ static void enter_ready(struct channel *fed)
         channel_enter(fed, CHANNEL_CONNECTING);
         channel_enter(fed, CHANNEL_READY);
     }
+    member->dropped.is_subscribed = true;
     if (!member->has_missed_updates && member->fetched != NULL) return;
     if (member->has_missed_updates) {
         member_change(member, MEMBER_FETCHED, bytes_of("", 0));

@@ -152,6 +152,7 @@ void feed_remove_member(struct member *member)
     runner_free(member->runner);
     bytes_buffer_free(&member->program);
     bytes_buffer_free(&member->retained);
+    source_session_free(&member->dropped.previous);
     free(member->fetched);
     free(member->id);
     free(member);

@@ -5,6 +5,7 @@
 #include "common/engine/shared_input.h"
 #include "worker/runtime/feed/feed.h"
 #include "worker/runtime/health/backlog_watch.h"
+#include "worker/runtime/health/skips.h"
 #include "worker/runtime/input/cursor.h"
 #include "worker/runtime/input/input_queue.h"
 #include "worker/runtime/input/timekeeping.h"
@@ -47,6 +48,7 @@ struct member {
     int read_error; /* The errno of the last attempt to read a segment file of the input queue, or 0. */
     uint64_t processed; /* The number of inputs that it has taken from the input queue or lost. */
     uint64_t last_record, last_discard; /* The values of replication.records after these records. */
+    struct dropped_topics dropped;
     struct backlog_watch watch;
     struct message_count waiting;
 };

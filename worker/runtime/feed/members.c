@@ -7,6 +7,7 @@
 #include "common/engine/shared_input.h"
 #include "worker/connectors/api/activity.h"
 #include "worker/runtime/feed/feed_data.h"
+#include "worker/runtime/health/skips.h"
 #include "worker/runtime/input/batch.h"
 #include "worker/runtime/input/cursor.h"
 #include "worker/runtime/input/evaluate.h"
@@ -171,6 +172,7 @@ static void share_message(struct feed *feed, const struct input_record *record)
         if (runner == NULL || member->is_frozen) continue;
         if (member->filters_hash != filters_hash) filter = runner_match(runner, record->topic);
         filters_hash = member->filters_hash;
+        if (filter == NULL && UNLIKELY(member->dropped.edited_ms != 0)) skips_on_received(member, record->topic);
         if (filter == NULL) continue;
         seen_note(member->source->data->seen, record->topic, record->payload);
         member->batch_inputs++;

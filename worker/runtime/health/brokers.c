@@ -36,6 +36,12 @@ uint32_t channel_probed_traits(const struct channel *channel)
     return traits;
 }
 
+bool channel_needs_probe(const struct channel *channel)
+{
+    return channel->has_exactly_once_sink && (channel_probed_traits(channel) & BROKER_VERIFIED) == 0 &&
+           close_streak_at(channel->data->streak, uv_now(&channel->runner->thread->loop)).closes >= CLOSE_STREAK_MIN;
+}
+
 static void check_limit(const struct channel *channel, struct broker_limit limit, enum delivery requested)
 {
     if (limit.delivery < requested)

@@ -21,6 +21,7 @@
 #include "worker/runtime/health/conditions.h"
 #include "worker/runtime/health/coverage.h"
 #include "worker/runtime/health/drops.h"
+#include "worker/runtime/health/skips.h"
 #include "worker/runtime/input/acks.h"
 #include "worker/runtime/input/batch.h"
 #include "worker/runtime/output/output.h"
@@ -148,6 +149,7 @@ const char *channel_sink_error(const struct channel *channel, const char **fix)
         *fix = p->fix;
         return p->cause;
     }
+    if (channel_needs_probe(channel)) *fix = BROKER_PROBE_FIX;
     /* The coordinators report a source that is down. */
     if (health->error != NULL) return channel->has_inputs ? NULL : health->error;
     if (health->throttled_checks < THROTTLED_CHECKS) return NULL;
@@ -653,6 +655,7 @@ static void count_losses(struct runner *runner, const struct pipeline_counters *
     if (condition_count(runner, CONDITION_KEYS_COLLIDED, pipeline_take_collisions(runner->pipeline, &streams)))
         condition_observe(runner, CONDITION_KEYS_COLLIDED, NULL, "%s", text_builder_cstr(&streams));
     count_committed_discards(runner);
+    skips_check(runner);
     (void)condition_count(runner, CONDITION_STATE_OVERFLOW,
                           growth(&health->rejected, runner->data->rejected + now->watermark_forced));
     count_with_cause(runner, CONDITION_OUTPUTS_LOST, now->outputs_dropped_size - last->outputs_dropped_size,

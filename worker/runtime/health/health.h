@@ -46,6 +46,7 @@ struct health {
     struct silence_watch silence;
     uint64_t *operators_mistyped; /* Indexed like pipeline_operator. NULL until a value is mistyped. */
     uint64_t future_events;
+    uint64_t skipped, skipped_reported; /* Inputs of this runner. See skips.h. */
     uint64_t fields_digest; /* As of the last REPORT_FIELD_HISTORY. */
     uint32_t unreported_checks; /* Checks with inputs since that report. */
     uint32_t lag_samples; /* One bit per check. The lowest bit is the latest. */

@@ -11,6 +11,7 @@
 #include "worker/connectors/api/activity.h"
 #include "worker/runtime/feed/feed_data.h"
 #include "worker/runtime/health/conditions.h"
+#include "worker/runtime/health/skips.h"
 #include "worker/runtime/input/acks.h"
 #include "worker/runtime/input/batch.h"
 #include "worker/runtime/input/cursor.h"
@@ -66,10 +67,19 @@ static void channel_check_sequence(struct channel *channel, const struct connect
                           TEXT_ARGS(message->topic));
     if (missing > 0) log_gap(channel->runner, message->topic, result->sequence_number, missing, now_ms);
 }
+/* A log keeps its records. A topic that the program still reads arrives through another of its sessions. */
+static void count_skipped(const struct channel *channel, struct text topic)
+{
+    struct runner *runner = channel->runner;
+    if (channel->class->log == NULL && runner_is_open(runner) &&
+        !pipeline_is_subscribed(runner->pipeline, channel_connector(channel, topic), topic))
+        runner->data->health.skipped++;
+}
 static void channel_handle_result(struct channel *channel, const struct connection_message *message,
                                   const struct pipeline_result *result, uint64_t now_ms)
 {
     channel->data->redelivered += message->is_duplicate;
+    if (UNLIKELY(result->has_no_source)) count_skipped(channel, message->topic);
     if (UNLIKELY(channel->runner->data->tracers != NULL)) trace_result(channel, message->topic, result);
     channel_check_sequence(channel, message, result, now_ms);
     if (result->outcome == PIPELINE_REJECTED || result->is_late)
@@ -233,7 +243,10 @@ void runner_apply_input(struct runner *runner, const struct input_record *record
     runner_finish_input(runner); /* Another version of perun may have needed fewer slices. */
     if (is_message && runner->is_member) {
         const struct connection_filter *filter = runner_match(runner, record->topic);
-        if (filter != NULL) member_evaluate(runner, record, filter, NULL);
+        if (filter != NULL)
+            member_evaluate(runner, record, filter, NULL);
+        else
+            skips_on_dequeued(runner->member, record->topic, record->number);
     } else if (is_message) {
         struct connection_message message = input_record_message(record);
         channel_evaluate(runner->channels[record->channel], &message, record->number);

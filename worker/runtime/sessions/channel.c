@@ -39,6 +39,7 @@
 /* Delay after a broker recovers. If a partition has just healed, the worker reaches a coordinator within this time. */
 #define RECOVERY_DELAY_MS 2000u
 #define SETTLED_MS 10000u /* A connection that lasts this long resets the backoff. */
+#define RESUME_MS 1000u /* A broker that cannot resume exactly-once outputs disconnects within this time. */
 #define RETIRED_SESSION_MS 259200000u /* The default of the session_expiry parameter. */
 
 /* ---- Reports ---- */
@@ -73,6 +74,7 @@ static bool channel_pass_breaker(struct channel *channel)
 {
     if (breaker_try_enter(&channel->data->breaker)) return true;
     channel->data->connection->recovery_hint = 0; /* The broker may restart with an older state. */
+    channel->data->streak = (struct close_streak){0};
     connect_permit_release(channel->runner->thread, &channel->data->permit);
     channel_report(channel, REPORT_DOWN, CONNECTION_UNREACHABLE, breaker_reason(&channel->data->breaker));
     return false;
@@ -268,6 +270,30 @@ static void channel_log_takeover(struct channel *channel)
              log_quote(channel->runner->label), channel->name, log_quote(channel->data->session.id), times,
              log_quote("unless the pipeline has failed over, reserve the client id for the workers with a broker ACL"));
 }
+/* A takeover can look like a rejected output, so a disconnect with another cause still keeps the streak going. */
+static void channel_count_close(struct channel *channel, enum connection_end end)
+{
+    if (channel_client_id(channel) == NULL) return;
+    struct close_streak *streak = &channel->data->streak;
+    uint64_t now_ms = uv_now(&channel->runner->thread->loop);
+    *streak = close_streak_at(*streak, now_ms);
+    streak->closed_ms = now_ms;
+    bool was_resuming = channel->has_exactly_once_sink && now_ms - channel->data->takeover.up_ms < RESUME_MS;
+    streak->closes += end != CONNECTION_LOST && end != CONNECTION_PUBLISH_REJECTED;
+    streak->resumed += end == CONNECTION_TAKEN_OVER || !was_resuming;
+}
+/* Call after a reconnect. The other client has consumed an unknown number of inputs, so this counts the takeovers. */
+static void channel_report_takeovers(const struct channel *channel)
+{
+    struct close_streak streak = close_streak_at(channel->data->streak, uv_now(&channel->runner->thread->loop));
+    if (channel->has_inputs && streak.closes >= CLOSE_STREAK_MIN && streak.resumed >= CLOSE_STREAK_MIN &&
+        condition_count(channel->runner, CONDITION_POSITION_RESET, 1))
+        condition_observe(channel->runner, CONDITION_POSITION_RESET,
+                          "find the other client in the broker's log and stop it, or check the proxy's timeouts",
+                          "connector %s: another client, such as a running copy of this site, keeps taking over the "
+                          "session %s, or a proxy keeps closing its connection",
+                          channel->name, channel->data->session.id);
+}
 
 /* The session's record is needed to route its messages in the input queue. */
 void channel_report_if_finished(struct channel *channel)
@@ -411,6 +437,7 @@ void channel_on_connected(void *self, bool has_session)
     channel->data->health.drops.is_resumed = has_session && channel->data->has_session;
     if (channel->data->progress != NULL) channel->class->source->progress->on_connected(channel->data->progress);
     takeover_on_connected(channel);
+    channel_report_takeovers(channel);
     struct takeover_others others = channel_others(channel);
     if (takeover_watch_on_up(&channel->data->takeover, &others, uv_now(&channel->runner->thread->loop)))
         channel_log_takeover(channel);
@@ -455,12 +482,16 @@ static void channel_on_disconnect(struct channel *channel, enum connection_end e
         text_append_format(&cause, "; another client uses the client id %s", channel->data->session.id);
         channel_log_takeover(channel);
     }
+    channel_count_close(channel, end);
+    /* The coordinators choose the fix for a source that is down, so the advice must be in its error. */
+    if (channel->has_inputs && channel_needs_probe(channel)) text_append_cstr(&cause, "; " BROKER_PROBE_FIX);
     channel_report(channel, REPORT_DOWN, end, text_builder_cstr(&cause));
     if (end == CONNECTION_CLOSED || end == CONNECTION_GONE || end == CONNECTION_PUBLISH_REJECTED)
         channel_probe(channel);
 }
 static void channel_failed(struct channel *channel, enum connection_end end, const char *reason)
 {
+    channel->data->streak = (struct close_streak){0};
     channel_report(channel, REPORT_DOWN, end, reason);
     if (end != CONNECTION_UNREACHABLE) {
         breaker_on_response(&channel->data->breaker, false);
@@ -500,6 +531,7 @@ static void on_probe_result(void *self, const char *error)
     if (error != NULL) {
         takeover_watch_on_explained(&channel->data->takeover);
         channel->data->short_connections = 0;
+        channel->data->streak = (struct close_streak){0};
     }
     channel_report(channel, error == NULL ? REPORT_TAKEN_OVER : REPORT_UNREACHABLE, CONNECTION_LOST, "");
 }

@@ -57,6 +57,7 @@ struct channel_data {
     uint32_t failures; /* Consecutive failed attempts. */
     uint32_t short_connections; /* Consecutive short-lived connections to a reachable broker. */
     struct takeover_watch takeover; /* Detects another client with the same client id. */
+    struct close_streak streak;
     struct probe *probe; /* Checks the broker while reconnecting is not allowed. May be NULL. */
     uint64_t recovered_ms; /* Loop time at which the broker responded again, or 0. */
     uint64_t retry_at_ms; /* Loop time of the next attempt, or 0. */

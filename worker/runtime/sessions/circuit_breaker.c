@@ -189,3 +189,7 @@ uint64_t takeover_watch_pause_ms(const struct takeover_watch *watch)
     for (uint32_t i = 1; i < watch->consecutive && pause_ms < PAUSE_MAX_MS; i++) pause_ms *= 2;
     return pause_ms;
 }
+struct close_streak close_streak_at(struct close_streak streak, uint64_t now_ms)
+{
+    return now_ms - streak.closed_ms < SETTLED_MS ? streak : (struct close_streak){0};
+}

@@ -90,3 +90,14 @@ void takeover_watch_on_explained(struct takeover_watch *watch);
 bool takeover_watch_on_up(struct takeover_watch *watch, const struct takeover_others *others, uint64_t now_ms);
 /* Returns the delay before the next reconnect. */
 uint64_t takeover_watch_pause_ms(const struct takeover_watch *watch);
+
+/* A series of connections that a reachable broker has closed, each within 10 s of the previous close. Unlike
+ * takeover_watch, it ignores the other connections, because a copy of the site takes over all of them. */
+struct close_streak { /* Zero it when the broker is unavailable. */
+    uint64_t closed_ms;
+    uint32_t closes; /* Excludes those that are attributed to an output or to the network. */
+    uint32_t resumed; /* The connections that were not closed while they resumed exactly-once outputs. */
+};
+#define CLOSE_STREAK_MIN 4u /* A shorter series is not reported. */
+/* Returns the streak, or an empty one if it has ended. */
+struct close_streak close_streak_at(struct close_streak streak, uint64_t now_ms);
