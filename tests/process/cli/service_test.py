@@ -18,6 +18,7 @@ from tests.process.cli import run_test
 from tests.process.cli.run_test import contents, crash, perun
 
 plant = run_test.plant
+COPY_WARNING = "this directory is a copy"
 
 
 def conditions(api, kind):
@@ -25,7 +26,8 @@ def conditions(api, kind):
 
 
 def problems(site):
-    return [line for line in site.lines if "warning" in line.lower() or "error" in line]
+    lines = [line for line in site.lines if COPY_WARNING not in line]
+    return [line for line in lines if "warning" in line.lower() or "error" in line]
 
 
 def test_a_site_is_exact_across_sigterm_to_every_process_and_copies(tmp_path, plant):
@@ -58,6 +60,7 @@ def test_a_site_is_exact_across_sigterm_to_every_process_and_copies(tmp_path, pl
     copy_state("cp -r original state")
     site = RunProcess(tmp_path, "p.vpl", "--state-dir", "state")
     with site:
+        site.wait_line(COPY_WARNING)
         make_progress()
         crash(site)
     copy_state("mkdir state && tar -C original -c . | tar -C state -x")

@@ -185,6 +185,12 @@ def recover_from_quorum_loss(cluster, operator):
     operator.wait_for_output("perun get pipelines", r"\bhot\b.*Running")
 
 
+def delete_pipeline(cluster, operator):
+    operator.apply("renamed", [{"name": name, "source": filter_program("in/r", "out/r")} for name in ("old", "new")])
+    operator.run("perun delete pipeline GROUP/PIPELINE", GROUP="renamed", PIPELINE="old")
+    assert list(cluster.api().get("pipeline-groups/renamed?consistency=strong").json["sources"]) == ["new"]
+
+
 def test_runbook_commands_work_as_documented():
     with Cluster(coordinators=3, workers=2, coordinator_flags=[*GRACE, "--heartbeat-timeout", "600"]) as cluster:
         cluster.add_mqtt_connector()
@@ -196,6 +202,7 @@ def test_runbook_commands_work_as_documented():
             release_quarantined_pipeline,
             replace_coordinator,
             recover_from_quorum_loss,
+            delete_pipeline,
         ):
             scenario(cluster, operator)
     assert operator.executed == DOCUMENTED_COMMANDS
