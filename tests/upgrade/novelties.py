@@ -1,6 +1,9 @@
-"""Provokes the findings and the saved state that the previous release does not have."""
+"""Provokes the findings and the saved state that this version and its predecessor have added."""
+import contextlib
 import json
+import socket
 
+from tests.harness.broker import Bridge
 from tests.harness.certificates import create_ca
 from tests.harness.cluster import binary, pipeline_specs
 from tests.harness.process import wait_until
@@ -16,6 +19,7 @@ RULES = {
     "invalid": rule("invalid", "invalid"),
     "limit": rule("limit", "limit"),
     "paused": rule("paused", "paused/+"),
+    "skipping": rule("skipping", "paused/+"),
     "widened": rule("widened", "retained/+", source="alone"),
     # The load of a table without rows is repeated.
     "empty": f'stream Rows = Row.from(mq, topic: "empty/+")\n{INPUT}.lookup(Rows, id: 1).where(Rows.on)',
@@ -32,6 +36,8 @@ FINDINGS = [
     ("dropped", "inputs_unrouted", "degraded"),
     ("invalid", "inputs_rejected", "info"),
     ("limit", "inputs_rejected", "degraded", "too_large"),
+    ("skipping", "state_changed", "info", "skipped about 1 "),
+    ("taken", "inputs_lost", "proxy"),
     ("new/paused", "pipeline is paused"),
     ("refused", "not a regular file"),
     ("client_certificate_expiring",),
@@ -55,6 +61,36 @@ def deploy_credentials(cluster):
         deploy(cluster, name, {"p": f"stream S = timer(1h).emit(n: 1).to({name})"})
 
 
+def use_and_remove_keep(cluster, traffic):
+    """The guide requires the removal of `keep` before a rollback. The ids and the row must survive both."""
+    operators = ".distinct(seq, keep: 1d).lookup(Rows, id: 1, keep: 1d).where(Rows.on)"
+    source = 'stream Rows = Row.from(mq, topic: "ids/row")\n' + rule("ids", "ids/in", operators)
+    deploy(cluster, "ids", {"ids": source})
+    traffic.wait_group("ids")
+    traffic.send("ids/row", {"id": 1, "on": True})
+    traffic.send("ids/in", {"seq": 1}, {"seq": 1}, {"seq": 2})
+    traffic.expect("ids", sums([1, 2]))
+    deploy(cluster, "ids", {"ids": source.replace(", keep: 1d", "")})
+    wait_until(lambda: cluster.api().get("pipeline-groups/ids").json["rollout"]["state"] == "done", 90, "the removal")
+
+
+def imitate_takeovers(cluster, traffic):
+    """A proxy closes a source's connection until the pipeline reports it."""
+
+    def is_reported():
+        for client, _ in list(proxy.pairs):
+            with contextlib.suppress(OSError):
+                client.shutdown(socket.SHUT_RDWR)
+        return any(c["type"] == "inputs_lost" for c in cluster.placements_of("taken")["taken"]["conditions"])
+
+    proxy = Bridge(cluster.broker.port).open()
+    traffic.callback(proxy.cut)
+    cluster.add_mqtt_connector("proxy", port=str(proxy.port), client_id="proxy")
+    deploy(cluster, "taken", {"taken": rule("taken", "taken", source="proxy")})
+    traffic.wait_group("taken")
+    wait_until(is_reported, 90, "the takeovers", every=2)
+
+
 def move_to_field_history(cluster):
     """A field history stays on its worker, but a site can hand over its pipelines while it stops."""
     home = cluster.workers[2].id
@@ -75,13 +111,18 @@ def prepare(cluster, traffic):
     rules = RULES | (SITE_RULES if cluster.is_site else {})
     deploy(cluster, "new", rules)
     traffic.wait_group("new")
-    api.post("pipeline-groups/new/pause?pipeline=paused&wait=9").require_success()
+    for name in "paused", "skipping":
+        api.post(f"pipeline-groups/new/pause?pipeline={name}&wait=9").require_success()
     traffic.send("paused/a", {"seq": 1})
     traffic.send("paused/b", {"seq": 2})
-    edits = {"paused": rule("paused", "paused/b"), "widened": RULES["widened"].replace("/+", "/#")}
+    edits = {name: rule(name, "paused/b") for name in ("paused", "skipping")}
+    edits["widened"] = RULES["widened"].replace("/+", "/#")
     deploy(cluster, "new", rules | edits, "&discard_backlog=true")
     traffic.expect("widened", sums([1, 2]))
     wait_until(lambda: api.get("pipeline-groups/new").json["rollout"]["state"] == "done", 90, "the edit")
+    api.post("pipeline-groups/new/resume?pipeline=skipping").require_success()
+    use_and_remove_keep(cluster, traffic)
+    imitate_takeovers(cluster, traffic)
     move_to_field_history(cluster)
     traffic.first_results("sum", traffic.count + 300)  # The worker learns that `level` is regular.
     cluster.shut_down()
@@ -113,11 +154,15 @@ def provoke(cluster, traffic):
 
 
 def check_after_rollback(cluster, traffic):
-    """The previous release continues the edited rules, and has written the results that waited for disk space."""
+    """The previous release continues the edited rules, and writes the results that waited for disk space."""
     cluster.api().post("pipeline-groups/new/resume?pipeline=paused").require_success()
     traffic.send("paused/b", {"seq": 3})
     traffic.send("retained/a", {"seq": 3})
     traffic.expect("paused", sums([2, 3]))
     traffic.expect("widened", sums([1, 2, 3]))
+    traffic.send("ids/in", {"seq": 2}, {"seq": 3})
+    traffic.expect("ids", sums([1, 2, 3]))
     if cluster.is_site:
-        assert (cluster.folder / "files/out").read_text() == "1\n1\n"  # One line for each provoke().
+        for marker in list(cluster.folder.glob("**/*.low")):
+            marker.unlink()
+        wait_until(lambda: (cluster.folder / "files/out").read_text() == "1\n1\n", 90, "a line for each provoke()")

@@ -111,6 +111,7 @@ def check_log_is_readable(cluster):
     commands = sorted(cluster.log_entries)
     assert any('"CLUSTER_CREATED"' in c for c in commands), "the start of the log"
     assert any('"WORKER_LOST"' in c and '"cause":"drain"' in c for c in commands), "a graceful stop"
+    assert all(any(text in c for c in commands) for text in ("skipped about", "position_reset")), "the new reports"
     unknown = next(c for c in commands if '"inputs_ignored"' in c).replace("inputs_ignored", "unknown")
     reader = Cluster(coordinators=1, workers=0, broker=False)
     node, secret, unreadable = reader.coordinators[0], "t" * 64, []

@@ -39,8 +39,8 @@ DIVERGING = {
     "refill": per_shift("refill", ".aggregate(shift, used: increase(refill))", "[shift, used]"),
     "few": per_shift("few", ".aggregate(n: count()).alarm(when: n < 10)", "[key, n]"),
 }
-# The result of each shift in the previous release and in this version.
-CHANGED_RESULTS = {"rain": (1, 1 + 5), "refill": (200 - 100, 1 + 200), "few": (8, 0)}
+# The result of each shift in the previous release and in this version. Only `few` differs from 0.4.1.
+CHANGED_RESULTS = {"rain": (1 + 5, 1 + 5), "refill": (1 + 200, 1 + 200), "few": (0, 8)}
 
 
 def write_site(folder, broker):
