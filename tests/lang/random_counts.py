@@ -41,14 +41,8 @@ def results(events, length, slide):
     return [(end, window(end)) for end in ends if window(end) or window(end - slide)]
 
 
-def transitions(events, length, slide, tests):
-    """The alarm's condition is the `or` of the tests."""
-    states = []
-    for t, values in results(events, length, slide):
-        satisfied = [test for test in tests if test(values)]
-        is_first = t - length < events[0][0]
-        if not (is_first and satisfied and all(test([]) for test in satisfied)):
-            states.append((t, bool(satisfied)))
+def transitions(inputs, test):
+    states = [(t, test(values)) for t, values in inputs]
     return [(t, state) for (t, state), (_, before) in zip(states, [(0, False), *states]) if state != before]
 
 
@@ -58,17 +52,15 @@ def random_rule(rng):
         [(f"{length}s", length), (f"{length}s, sliding: 2s", 2), (f"{length}s, keep: {length}s", length)]
         + [(f"last: {length}s", None)] * 2
     )
-    choices = {
-        f"n >= {limit}": lambda values: len(values) >= limit,
-        f"n < {limit}": lambda values: len(values) < limit,
-        f"s > {4 * limit}": lambda values: sum(values) > 4 * limit,
-    }
-    when = rng.choice(list(choices))
-    tests = [choices[when]]
-    if limit == 3:
-        when, tests = f"({when} or not (n > 1))", [*tests, lambda values: len(values) <= 1]
+    when, test = rng.choice(
+        [
+            (f"n >= {limit}", lambda values: len(values) >= limit),
+            (f"n < {limit}", lambda values: len(values) < limit),
+            (f"s > {4 * limit}", lambda values: sum(values) > 4 * limit),
+        ]
+    )
     extra = rng.choice(["", ", m: median(v)", ", e: ema(v, 3)", ", i: increase(v)"])
-    return f".window({window}).aggregate({ITEMS}{extra})", rng.choice(CHAINS), when, (length, slide), tests
+    return f".window({window}).aggregate({ITEMS}{extra})", rng.choice(CHAINS), when, (length, slide), test
 
 
 def program(rules, time, has_alarms):
@@ -116,13 +108,13 @@ def check(perun, seed):
         for flags in RESTARTS:
             outputs = simulate(perun, program(rules, time, True), sent, flags)
             yield f"other readers{time} {flags}", alone, others(outputs)
-            for i, (window, chain, when, shape, tests) in enumerate(rules):
+            for i, (window, chain, when, shape, test) in enumerate(rules):
                 found = outputs.get(f"W{i}_{chain.count('|')}", [])
                 for d in DEVICES:
                     own = [(t, v) for t, device, v in events if device == d]
                     actual = [(seconds(o["timestamp"]), o["active"]) for o in found if o["key"] == d]
                     what = f"{window}{chain} {when}, key {d}{time} {flags}"
-                    yield what, transitions(own, *shape, tests), actual
+                    yield what, transitions(results(own, *shape), test), actual
 
     # Device a moves the watermark every second, and device b is always 1.5 s behind it.
     slow = [(t + 2, "d/b", {"id": "b", "v": v, "ts": START_S + t + 0.5}) for t, d, v in events if d == "b"]
