@@ -217,6 +217,7 @@ def suite_jobs(suite, build):
                     ("random alarms", "random_alarms.py"),
                     ("random counts", "random_counts.py"),
                     ("random rows", "random_rows.py"),
+                    ("random expiry", "random_expiry.py"),
                     ("equivalent rules", "equivalent_rules.py"),
                     ("neutral operators", "neutral_operators.py"),
                     ("independent streams", "independent_streams.py"),

@@ -3,6 +3,7 @@
 
 #include "common/engine/aggregates/counter.h"
 #include "common/engine/operators/window_layout.h"
+#include "common/engine/time/expiry.h"
 #include "common/engine/time/ordering.h"
 #include "common/engine/streams.h"
 
@@ -517,7 +518,7 @@ static struct pipeline_mark mark_of(const struct pipeline *p, const struct stage
     /* No event renews a row that is missing from a table, or a value that `distinct` has not seen. */
     bool is_never_renewed = stage->op->kind == OPERATOR_LOOKUP || stage->op->kind == OPERATOR_DISTINCT;
     if (is_never_renewed && losses->all_until_ms != LOSSES_NONE) {
-        mark.until_ms = FOREVER_MS;
+        mark.until_ms = stage_expires_keys(stage) ? clock_shifted(mark.until_ms, stage->timing.keep_ms) : FOREVER_MS;
         mark.has_all_keys = true;
     }
     return mark;
@@ -543,6 +544,8 @@ static void shift_mark(const struct stage *stage, int64_t *until_ms, int64_t fro
     if (*until_ms == LOSSES_NONE || *until_ms == FOREVER_MS) return;
     if (stage->timing.period != NULL && *until_ms > from_ms)
         *until_ms = affected_until_ms(stage, from_ms + by_ms);
+    else if (stage_expires_keys(stage) && *until_ms > from_ms && by_ms > 0)
+        *until_ms = clock_later(*until_ms, from_ms + by_ms); /* A loss within a pause counts from the pause's end. */
     else if (__builtin_add_overflow(*until_ms, by_ms, until_ms))
         *until_ms = FOREVER_MS;
 }
@@ -596,6 +599,9 @@ static void inherit_losses(const struct pipeline *p, const struct stage *stage, 
 {
     mark_cell(stage, cell, losses_until_ms(stage->store.losses, key));
     if (p->vm.now_ms > cell->incomplete_until_ms && effect_of(stage->op).ends_with_cell) cell->renewals_left = 0;
+    /* A loss ends when the lost value or row would have expired. */
+    int64_t expired_ms = clock_earlier(p->scheduler.clock_ms, stage->paused_ms) - stage->timing.keep_ms;
+    if (stage_expires_keys(stage) && cell->incomplete_until_ms <= expired_ms) cell->renewals_left = 0;
 }
 __attribute__((noinline)) static struct cell *admit_new_key(struct pipeline *p, struct stage *stage, struct key key)
 {

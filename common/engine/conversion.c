@@ -2,7 +2,7 @@
 #include "common/engine/conversion.h"
 
 #include "common/base/mem.h"
-#include "common/engine/streams.h"
+#include "common/engine/time/expiry.h"
 
 #define WORD_BYTES 8u
 #define RECORD_SIZE_MAX (1u << 22) /* Bounds the values and bytes of a record in a snapshot. */
@@ -27,6 +27,7 @@ void schema_open(const struct program *program, struct stage *stage)
         (struct schema){.header = {.records = {stage->store.layout.head, stage->store.layout.row},
                                    .timeout_ms = (stage->owner != NULL ? stage->owner : stage)->timing.timeout_ms},
                         .columns = mem_zalloc(sizeof(struct column))};
+    if (stage_expires_keys(stage)) schema->header.timeout_ms = stage->timing.keep_ms;
     if (stage->class->describe != NULL) stage->class->describe(program, stage, schema);
     qsort(schema->columns, schema->header.columns_count, sizeof *schema->columns, compare_whole_columns);
 }
@@ -189,6 +190,7 @@ static int convert_store(const struct conversion *c, struct bytes *in)
         if (from.count != to.count || from.values_count != to.values_count) rc = ERR_TYPE;
     }
     if (rc == 0) rc = store_read_from(&c->stage->store, in, &converter.source);
+    if (rc == 0) expiry_convert(c);
     if (rc == 0 && c->stage->class->convert_cell != NULL) convert_cells(c);
     for (uint32_t area = 0; area < AREA_NESTED; area++) {
         free(converter.from[area].indexes);

@@ -21,7 +21,7 @@ struct column {
 struct schema {
     struct schema_header {
         struct store_record records[AREA_NESTED];
-        int64_t timeout_ms; /* See timing.timeout_ms. */
+        int64_t timeout_ms; /* timing.keep_ms if it is set, and otherwise timing.timeout_ms. */
         uint64_t columns_count;
     } header;
     struct column *columns; /* Owned. Sorted by area and id. */

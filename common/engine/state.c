@@ -11,6 +11,7 @@
 #include "common/engine/key_merge.h"
 #include "common/engine/operators/alarm.h"
 #include "common/engine/operators/tables.h"
+#include "common/engine/time/expiry.h"
 #include "common/engine/time/ordering.h"
 #include "common/engine/time/partitions.h"
 #include "common/engine/time/wall_clock.h"
@@ -37,7 +38,8 @@ enum role {
     ROLE_EVICTION = 7,
     ROLE_GAP = 8,
     ROLE_CLOCK_STEP = 9,
-    ROLE_FUTURE = 10
+    ROLE_FUTURE = 10,
+    ROLE_TABLE_KEEP = 11
 };
 
 static enum role role_of(const struct stage *stage)
@@ -142,6 +144,16 @@ static void write_struct(enum role role, const void *data, size_t bytes, struct 
     bytes_buffer_append(out, data, bytes);
 }
 
+/* Release 0.4.1 takes the `keep` of a lookup for a key column, and would discard the rows. It refuses a snapshot with
+ * this empty section, because the identity is invalid. */
+static void write_keep_marks(const struct pipeline *p, struct bytes_buffer *out)
+{
+    struct section mark = {.identity = UINT32_MAX, .role = ROLE_TABLE_KEEP};
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++)
+        if (p->stages.stateful[i]->class == &lookup_class && stage_expires_keys(p->stages.stateful[i]))
+            bytes_buffer_append(out, &mark, sizeof mark);
+}
+
 static void write_state(const struct pipeline *p, bool has_stores, struct bytes_buffer *out)
 {
     size_t begin = out->length;
@@ -153,6 +165,7 @@ static void write_state(const struct pipeline *p, bool has_stores, struct bytes_
         if (!store_is_empty(&p->stages.stateful[i]->store)) write_section(p->stages.stateful[i], out);
     if (formats_are_stateful(p)) write_decoders(p, out);
     write_point_clock(&p->output.encoding.clock, out);
+    write_keep_marks(p, out);
     write_outages(p, out);
     write_partitions(p, out);
     write_struct(ROLE_EVICTION, &p->budget.waits, sizeof p->budget.waits, out);
@@ -183,6 +196,7 @@ bool state_has_values(const struct stage *stage, const struct cell *cell)
 static bool is_due_time_valid(const struct pipeline *p, const struct stage *stage, int64_t due_ms)
 {
     if (due_ms == STORE_NEVER) return true;
+    if (stage_expires_keys(stage)) return due_ms >= CLOCK_MS_MIN && due_ms <= DUE_MS_MAX; /* It does not repeat. */
     return stage->class->on_timer != NULL &&
            due_ms >= (stage->class->start != NULL
                           ? CLOCK_MS_MIN
@@ -360,6 +374,7 @@ static int restore_stage(struct pipeline *p, struct snapshot *snapshot, struct s
     if (rc != 0 && rc != ERR_TYPE) return rc;
     if (stage != NULL) key_merge(p, stage);
     if (rc == 0 && stage->class == &lookup_class && !snapshot->keeps_clock) table_change_clock(p, stage);
+    if (rc == 0 && !snapshot->keeps_clock) expiry_restart(p, stage);
     if (rc == 0 && stage->op->identity->is_loaded_table && stage->op->identity->inputs_id != old->inputs_id)
         table_unload(p, stage);
     if ((rc == 0 && effect == STATE_KEPT) || old->is_rebuilt || section.role == ROLE_KEY_CLOCKS) return 0;
@@ -379,6 +394,7 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, struct te
         !bytes_cut(&snapshot->sections, section.bytes, &content))
         return ERR_CORRUPT;
     if (section.role == ROLE_DECODERS) return read_decoders(p, snapshot, content, reset_reason);
+    if (section.role == ROLE_TABLE_KEEP) return 0;
     if (section.role == ROLE_OUTAGES) return outages_read(&snapshot->outages, content) ? 0 : ERR_CORRUPT;
     if (section.role == ROLE_EVICTION)
         return bytes_take(&content, &snapshot->waits, sizeof snapshot->waits) ? 0 : ERR_CORRUPT;
@@ -590,7 +606,11 @@ int pipeline_read_tables(struct pipeline *p, struct bytes tables)
         if (section.role == ROLE_DECODERS) rc = read_decoders(p, &snapshot, content, &reset_reason);
         if (stage == NULL || !stage_is_replicated(stage)) continue;
         store_clear(&stage->store);
+        int64_t paused_ms = stage->paused_ms;
         rc = restore_stage(p, &snapshot, section, content, NULL, &reset_reason);
+        /* The outages since the snapshot are unknown, so neither its pause nor its deadlines apply. */
+        stage->paused_ms = paused_ms;
+        expiry_restart(p, stage);
     }
     if (rc != 0) pipeline_clear_state(p);
     p->scheduler.clock_ms = clock_ms;

@@ -13,8 +13,12 @@ from tests.operations.connectors import SINKS, SOURCES, input_filter, input_topi
 LATENESS_MS, RETAINED, RELAYED = 20, -1, 3
 
 # Text in «» occurs only in odd revisions. It changes the layout of the state, but must not change any result.
+# $ stands for the prefix of the streams of the current generation.
 SUM = ".aggregate(k, «x: max(v), y: median(n), z: collect(v), »r: sum(n))"
 TOTAL = {"Total": "In.partition_by(k).aggregate(k, «x: stddev(v), »r: [count(), sum(n + 0 * generation)])"}
+# `brief` is longer than a burst and shorter than a pause, so results do not depend on the watermark's exact position.
+BURST_MS, PERIOD_MS = 300, 1200
+IN_BURST = f".where(n % {PERIOD_MS} < {BURST_MS})"
 OPERATORS = {
     **TOTAL,
     "Tumbling": "A.partition_by(k).window(500ms)" + SUM,
@@ -36,6 +40,8 @@ OPERATORS = {
     ".aggregate(k, «x: max(n), »r: [to_int(now()), sum(n)])",
     "Joined": "join(A, B).on(A.k == B.k).window(400ms).emit(k: A.k, r: [A.n« + A.v», B.n« * B.v»])",
     "Found": "B.lookup(A, k).emit(k, r: (A.n« + A.v») ?? 0)",
+    "Fresh": f"A{IN_BURST}.partition_by(k).distinct(v, keep: brief).emit(k, r: n)",
+    "Expiring": f"B{IN_BURST}.lookup($Fresh, k, keep: brief).emit(k, r: [n, $Fresh.r ?? 0])",
     "Followed": "A as a -> B as b .partition_by(k).within(400ms).emit(k: a.k, r: [a.n« + a.v», b.n])",
     "Absent": "A as a .not(B).partition_by(k).within(400ms)«.where(a.v == 0)».emit(k: a.k, r: a.n)",
 }
@@ -210,6 +216,7 @@ class OperatorsModel(TotalModel):
         self.batch, self.a, self.b, self.unmatched, self.distinct = [], [], [], [], set()
         self.is_throttling, self.latest = False, {}
         self.held, self.held_ends = [], set()
+        self.fresh = {}  # The first input of A in each burst.
         self.gap_end = -math.inf
         self.session_start = self.run_start = math.inf
 
@@ -255,6 +262,8 @@ class OperatorsModel(TotalModel):
             if end not in self.held_ends:
                 self.held_ends.add(end)
                 self.at(end, self.close_held, end)
+        if n % PERIOD_MS < BURST_MS and self.fresh.setdefault(n // PERIOD_MS, n) == n:
+            self.emit("Fresh", n)
         self.held.append(n)
         self.at(n + 250, self.emit, "Delayed", n)
         self.a.append(n)
@@ -287,6 +296,8 @@ class OperatorsModel(TotalModel):
             self.emit("Distinct", n)
         self.emit_since(self.b[-5:][0], "Previous", self.b[-3] if len(self.b) > 2 else 0)
         self.emit("Found", self.row)
+        if n % PERIOD_MS < BURST_MS:
+            self.emit("Expiring", [n, self.fresh.get(n // PERIOD_MS, 0)])
         for first in self.unmatched:
             self.emit_since(first, "Followed", [first, n])
         self.unmatched = []
@@ -377,6 +388,8 @@ def program(rule, revision=0, generation=0):
     )
     if rule.kind == "table":
         source += f'stream Rows = TableRow.from(mq, topic: "rows/{rule.group}/+")\n'
+    if "Fresh" in streams_of(rule):
+        source += f"let brief = {BURST_MS + 50 * (revision % 2)}ms\n"
     if "Over" in streams_of(rule):
         source += f"stream Limit = {LIMIT}\n"
     if rule.upstream:
@@ -386,7 +399,8 @@ def program(rule, revision=0, generation=0):
         source += f'stream Relay = In.where(v == {RELAYED} and topic(2) == "0"){relay}\n'
     for stream, body in streams_of(rule).items():
         label = f"{stream}_{revision}" if stream == "Revision" else stream
-        source += f"stream {'' if stream == 'Total' else f'G{generation}'}{label} = {body}"
+        source += f"stream {'' if stream == 'Total' else f'G{generation}'}{label} = "
+        source += body.replace("$", f"G{generation}")
         result = f'["{label}", k, r]'
         for sink in rule.sinks:
             source += SINKS[sink].operators.format(

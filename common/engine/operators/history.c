@@ -5,6 +5,7 @@
 #include "common/base/mem.h"
 #include "common/engine/operators/retained_event.h"
 #include "common/engine/diagnose/cell_view.h"
+#include "common/engine/time/expiry.h"
 #include "common/engine/value/mistyped.h"
 
 /* ---- prev() ---- */
@@ -293,8 +294,11 @@ static bool distinct_on_event(struct pipeline *p, struct stage *stage, const str
     struct key seen = {.data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length};
     if (!stage_accepts_event(p, stage)) return false;
     uint32_t count = stage->store.count;
+    expiry_prepare(p, stage);
     struct cell *cell = stage_admit(p, stage, seen);
-    if (cell != NULL) stage_renew(p, cell);
+    if (cell == NULL) return false;
+    stage_renew(p, cell);
+    if (stage_expires_keys(stage)) expiry_renew(p, stage, cell, p->vm.now_ms);
     return stage->store.count != count;
 }
 /* Arrays and maps cannot be decoded from the key, so they have no row. */

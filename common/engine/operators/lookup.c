@@ -5,11 +5,14 @@
  * Rows with `time:` have several versions (row_versions.h). Such a row has a timer while it is deleted.
  *
  * A row without a time has one version, unless a change is *pending*: an alarm follows the row, and earlier events
- * still wait for the watermark. The row's timer then applies the change to the alarm after those events. */
+ * still wait for the watermark. The row's timer then applies the change to the alarm after those events.
+ *
+ * With `keep`, the timer of every row is its deadline instead (expiry.h). No alarm follows such rows. */
 
 #include "common/base/mem.h"
 #include "common/base/utf8.h"
 #include "common/engine/operators/alarm.h"
+#include "common/engine/time/expiry.h"
 #include "common/engine/time/time_field.h"
 #include "common/engine/operators/row_versions.h"
 #include "common/engine/diagnose/cell_view.h"
@@ -360,6 +363,7 @@ static bool read_row_time(struct pipeline *p, const struct table *table, int64_t
 /* Call this after the versions of a row have changed. */
 static void set_timer(struct pipeline *p, const struct table *table, struct cell *row)
 {
+    if (stage_expires_keys(table->stage)) return;
     int64_t due_ms = STORE_NEVER;
     if (!table->lookup->has_versions && row->rows_count > 0)
         due_ms = version_start_ms(versions_get(&table->stage->store, row, 1));
@@ -433,6 +437,7 @@ static bool table_on_row(struct pipeline *p, struct stage *stage, const struct e
     struct table *table = stage->context;
     struct work *work = &p->vm.work;
     struct key key = read_key(p, stage, table->lookup->fields, event);
+    expiry_prepare(p, stage);
     struct cell *cell = stage_accepts_event(p, stage) && key_is_set(key) ? stage_admit(p, stage, key) : NULL;
     if (cell == NULL) return false;
     struct event row = *event;
@@ -458,6 +463,8 @@ static bool table_on_row(struct pipeline *p, struct stage *stage, const struct e
     if (table->lookup->has_versions) record_position(p, version, is_untimed ? UNTIMED : p->current.number);
     versions_trim(&stage->store, cell, p->scheduler.clock_ms, LIMIT_ROW_PAST_VERSIONS_MAX);
     set_timer(p, table, cell);
+    /* A row whose time is missing counts from its arrival, because the watermark can be as old as the last event. */
+    if (stage_expires_keys(stage)) expiry_renew(p, stage, cell, is_untimed ? p->watermark.wall_ms : start_ms);
     string_index_update(&table->topics, &stage->store, cell);
     work_resume(work, steps_left);
     stage_renew(p, cell);
@@ -630,7 +637,7 @@ bool tables_need_input(const struct pipeline *p, uint32_t stream, uint32_t input
 uint32_t table_rows_count(const struct stage *stage)
 {
     const struct store *store = &stage->store;
-    uint32_t deleted = stage->op->lookup->has_versions ? store->timers_count : 0;
+    uint32_t deleted = stage->op->lookup->has_versions && !stage_expires_keys(stage) ? store->timers_count : 0;
     return store->count - deleted - (store_peek(store, LOADED_KEY) != NULL);
 }
 
@@ -845,6 +852,7 @@ bool pipeline_mark_loaded(struct pipeline *p, uint32_t table)
 {
     if (table >= p->tables.count || !is_in_scope(&p->tables.items[table], TABLES_LOADABLE)) return false;
     struct table *loaded = &p->tables.items[table];
+    expiry_prepare(p, loaded->stage);
     origin_of(loaded, store_get_or_create(&loaded->stage->store, LOADED_KEY))->load_ms = MARK_LOADED;
     alarm_request_match(p);
     return true;

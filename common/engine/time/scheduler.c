@@ -3,6 +3,7 @@
 #include "common/vpl/program/program_time.h"
 #include "common/engine/eviction.h"
 #include "common/engine/operators/alarm.h"
+#include "common/engine/time/expiry.h"
 #include "common/engine/time/ordering.h"
 #include "common/engine/time/partitions.h"
 
@@ -18,6 +19,7 @@ static struct stage *stage_of_rank(struct stage *stage, enum rank rank)
 {
     if (stage->ordering != NULL && rank == RANK_KEY_CLOCKS) return &stage->ordering->clocks;
     if (stage->ordering != NULL && rank == RANK_REORDER_BUFFER) return &stage->ordering->buffer;
+    if (stage->class != NULL && stage_expires_keys(stage)) return rank == RANK_OPERATOR ? stage : NULL;
     if (stage->class == NULL || stage->class->on_timer == NULL) return NULL;
     if (stage->class == &lookup_class) return rank == RANK_TABLE ? stage : NULL;
     return rank == (stage->timing.emits_windows ? RANK_TIME_WINDOW : RANK_OPERATOR) ? stage : NULL;
@@ -105,6 +107,10 @@ static void end_timer_evaluation(struct pipeline *p)
 static inline void fire(struct pipeline *p, struct stage *stage, int64_t due_ms)
 {
     struct cell *cell = store_pop_due(&stage->store, due_ms);
+    if (stage_expires_keys(stage)) {
+        expiry_on_timer(p, stage, cell, due_ms);
+        return;
+    }
     stage->now_ms = due_ms;
     p->vm.now_ms = clock_earlier(due_ms, p->scheduler.clock_ms);
     p->current.window_end_ms = stage->timing.emits_windows ? due_ms : STORE_NEVER;
@@ -283,6 +289,14 @@ static void stop_timer_sources(struct pipeline *p)
     }
 }
 
+/* Expiry emits nothing, so it is no reason to run the clock after the last input. */
+static bool has_only_expiry_timers(const struct pipeline *p)
+{
+    for (struct stage **stage = p->scheduler.stages; stage < p->scheduler.stages + p->scheduler.stages_count; stage++)
+        if (!stage_expires_keys(*stage) && (*stage)->store.timers_count > 0) return false;
+    return true;
+}
+
 int64_t pipeline_next_timer_ms(struct pipeline *p)
 {
     int64_t due_ms;
@@ -290,7 +304,7 @@ int64_t pipeline_next_timer_ms(struct pipeline *p)
     if (has_started && next_due(p, &due_ms) != NULL && due_ms <= p->event_time->newest_ms) return due_ms;
     if (!p->scheduler.has_ended) stop_timer_sources(p);
     p->scheduler.has_ended = true;
-    return next_due(p, &due_ms) == NULL ? INT64_MAX : due_ms;
+    return has_only_expiry_timers(p) || next_due(p, &due_ms) == NULL ? INT64_MAX : due_ms;
 }
 
 void pipeline_fire_timers(struct pipeline *p, int64_t until_ms)

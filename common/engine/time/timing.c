@@ -65,8 +65,12 @@ struct timing timing_of(const struct program_operator *op, bool is_event_time)
                             .forwards_window = program_forwards_window(op)};
     switch (op->kind) {
     case OPERATOR_DISTINCT:
-    case OPERATOR_LIMIT:
     case OPERATOR_LOOKUP:
+        timing.order = TIMING_ARRIVAL;
+        /* A stored program runs without expiry if an alarm follows the rows. A new one is refused. */
+        if (op->lookup == NULL || !op->lookup->table->is_followed) timing.keep_ms = op->number;
+        break;
+    case OPERATOR_LIMIT:
     case OPERATOR_TIMER: timing.order = TIMING_ARRIVAL; break;
     case OPERATOR_DEBOUNCE:
     case OPERATOR_THROTTLE:

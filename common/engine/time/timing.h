@@ -14,6 +14,8 @@ struct timing {
     enum timing_order order;
     /* The longest time after an event at which a timer that it started can be due. INT64_MAX if there is no limit. */
     int64_t timeout_ms;
+    /* The `keep` of `distinct` or a table, or 0. It is not a timeout, because it makes no event late. See expiry.h. */
+    int64_t keep_ms;
     const struct period *period; /* The boundaries of a window that is aligned to the clock, otherwise NULL. */
     /* An aligned window on event time. It uses the layout of TIMING_PANES even if its calls are ordered, so that an
      * update can add or remove such calls. */

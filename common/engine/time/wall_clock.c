@@ -3,6 +3,7 @@
 
 #include "common/base/mem.h"
 #include "common/engine/operators/alarm.h"
+#include "common/engine/time/expiry.h"
 #include "common/engine/time/partitions.h"
 
 /* ---- Connections ---- */
@@ -57,6 +58,10 @@ static void shift_stage(struct pipeline *p, struct stage *stage, int64_t by_ms)
 
 void wall_clock_resume_stage(struct pipeline *p, struct stage *stage, int64_t now_ms)
 {
+    if (stage_expires_keys(stage)) {
+        expiry_resume(p, stage, now_ms);
+        return;
+    }
     int64_t by_ms = now_ms - stage->paused_ms;
     if (stage->timing.holds_values) window_skip_time(p, stage, by_ms, now_ms);
     stage->paused_ms = STORE_NEVER;
@@ -73,7 +78,8 @@ void wall_clock_resume_stage(struct pipeline *p, struct stage *stage, int64_t no
 
 static bool can_pause(const struct stage *stage)
 {
-    return stage->timing.measures_silence || stage->timing.holds_values || stage->timing.feeds_alarm;
+    return stage->timing.measures_silence || stage->timing.holds_values || stage->timing.feeds_alarm ||
+           stage_expires_keys(stage);
 }
 
 /* An event type without a source of its own can arrive on any connection. */
@@ -87,19 +93,34 @@ static bool is_type_down(const struct pipeline *p, uint32_t type)
     return false;
 }
 
-/* Returns true if a connection that feeds the stream is not listening. `is_down` covers its upstream streams. */
+/* Returns true if a connection that feeds a stream's input is not listening. `is_down` covers the upstream streams. */
+static bool is_input_down(const struct pipeline *p, uint32_t stream, uint32_t index, const bool *is_down)
+{
+    const struct program_input *input = &p->program->streams[stream].inputs[index];
+    uint32_t source = p->routes.source_of_input[p->routes.inputs_first[stream] + index];
+    if (input->kind == PROGRAM_INPUT_STREAM && is_down[input->stream]) return true;
+    if (input->kind == PROGRAM_INPUT_TYPE && is_type_down(p, input->type)) return true;
+    return source != PROGRAM_NONE && p->routes.sources[source].connection->listening == PIPELINE_NOT_LISTENING;
+}
+
 static bool is_stream_down(const struct pipeline *p, uint32_t index, const bool *is_down)
 {
     const struct program_stream *stream = &p->program->streams[index];
-    for (uint32_t i = 0; i < stream->inputs_count && !program_is_table_input(stream, i); i++) {
-        const struct program_input *input = &stream->inputs[i];
-        uint32_t source = p->routes.source_of_input[p->routes.inputs_first[index] + i];
-        if (input->kind == PROGRAM_INPUT_STREAM && is_down[input->stream]) return true;
-        if (input->kind == PROGRAM_INPUT_TYPE && is_type_down(p, input->type)) return true;
-        if (source != PROGRAM_NONE && p->routes.sources[source].connection->listening == PIPELINE_NOT_LISTENING)
-            return true;
-    }
+    for (uint32_t i = 0; i < stream->inputs_count && !program_is_table_input(stream, i); i++)
+        if (is_input_down(p, index, i, is_down)) return true;
     return false;
+}
+
+/* A table depends on the connections of its rows and of all its readers. */
+static bool is_stage_down(const struct pipeline *p, const struct stage *stage, const bool *is_down)
+{
+    if (stage->class != &lookup_class) return is_down[stage->stream];
+    for (uint32_t s = 0; s < p->program->streams_count; s++)
+        for (uint32_t i = 0; is_down[s] && i < p->program->streams[s].operators_count; i++) {
+            const struct program_lookup *reader = p->program->streams[s].operators[i].lookup;
+            if (reader != NULL && reader->id == stage->op->lookup->id) return true;
+        }
+    return is_input_down(p, stage->stream, stage->op->lookup->input, is_down);
 }
 
 void wall_clock_update_pauses(struct pipeline *p)
@@ -110,12 +131,13 @@ void wall_clock_update_pauses(struct pipeline *p)
         is_down[p->scheduler.stream_order[i]] = is_stream_down(p, p->scheduler.stream_order[i], is_down);
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
         struct stage *stage = p->stages.stateful[i];
-        if (!can_pause(stage) || is_down[stage->stream] == stage_is_paused(stage)) continue;
+        if (!can_pause(stage) || is_stage_down(p, stage, is_down) == stage_is_paused(stage)) continue;
         if (stage_is_paused(stage)) {
             wall_clock_resume_stage(p, stage, last_reading(p));
             stage_propagate_marks(p, stage);
+        } else {
+            stage->paused_ms = p->scheduler.clock_ms;
         }
-        stage->paused_ms = is_down[stage->stream] ? p->scheduler.clock_ms : STORE_NEVER;
     }
     free(is_down);
 }
@@ -284,8 +306,8 @@ void wall_clock_restore(struct pipeline *p, const struct saved_clocks *saved)
 bool wall_clock_restore_pause(const struct pipeline *p, struct stage *stage, int64_t paused_ms)
 {
     bool is_pausable = p->event_time == NULL && can_pause(stage);
-    /* An update can remove the reason for which a window was paused. */
-    if (!is_pausable && stage->op->kind == OPERATOR_WINDOW) paused_ms = STORE_NEVER;
+    /* An update can remove the reason for which an operator was paused. */
+    if (!is_pausable && (stage->op->kind == OPERATOR_WINDOW || expiry_is_supported(stage))) paused_ms = STORE_NEVER;
     if (paused_ms != STORE_NEVER && (!is_pausable || paused_ms < CLOCK_MS_MIN || paused_ms > p->scheduler.clock_ms))
         return false;
     stage->paused_ms = paused_ms;

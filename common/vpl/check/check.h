@@ -441,6 +441,10 @@ void check_add_part(struct checker *c, struct scope *scope, const struct event_p
 void check_join(struct checker *c, struct stream_state *state);
 
 /* ---- Lookup tables (check_table.c and check_table_file.c) ---- */
+/* Moves `keep` from the arguments to op->keep_ms. Call it before the operator is checked. */
+void check_take_keep(struct checker *c, struct op *op);
+/* Refuses the `keep` of a lookup whose rows cannot expire. The sources of its table must be known. */
+void check_table_keep(struct checker *c, struct op *op);
 void check_collect_lookups(struct checker *c); /* Call it before any expression is checked. */
 /* Reports E117 and returns true if `name`, which would be read as a field, stands for a table. `is_accessed` is true
  * for the `X` in `X.field`. */

@@ -226,6 +226,7 @@ static void finish_source(struct checker *c, struct table_role *type, struct str
                "a query can only fill a lookup table");
     type->lineage += hash_source(&stream->from);
     type->has_time |= stream->time != NULL;
+    type->has_query |= stream->from.query.length > 0;
 }
 
 /* A stream that only fills tables has no event time, and `expect` lists the keys that exist now. */
@@ -244,6 +245,22 @@ static void find_timed_tables(const struct checker *c, struct table_role *types,
         if (!op_is(op, OP_ID_LOOKUP) || op->table.file != NULL) continue;
         op->table.has_versions = upstream_of(c, types, &op->step)->has_time;
         op->table.is_by_time = op->table.has_versions && role->has_other_use && !op->table.is_expected;
+    }
+}
+
+static void check_expiring_tables(struct checker *c, struct table_role *types, struct stream_decl *stream)
+{
+    stream->role.has_query = stream->from.query.length > 0;
+    for (uint32_t i = 0; i < stream->steps.count; i++) {
+        const struct step *step = stream->steps.items[i];
+        if (!is_own_source(stream, step) && !step->is_table)
+            stream->role.has_query |= upstream_of(c, types, step)->has_query;
+    }
+    for (uint32_t i = 0; i < stream->ops.count; i++) {
+        struct op *op = &stream->ops.items[i];
+        if (!op_is(op, OP_ID_LOOKUP)) continue;
+        op->table.has_query = op->table.file == NULL && upstream_of(c, types, &op->step)->has_query;
+        check_table_keep(c, op);
     }
 }
 
@@ -273,4 +290,5 @@ void check_tables(struct checker *c)
         if (streams[i]->source == SOURCE_FROM) finish_source(c, upstream_of(c, types, &streams[i]->step), streams[i]);
     for (uint32_t i = 0; i < c->order.count; i++) hash_lineage(c, types, streams[i]);
     for (uint32_t i = 0; i < c->order.count; i++) find_timed_tables(c, types, streams[i]);
+    for (uint32_t i = 0; i < c->order.count; i++) check_expiring_tables(c, types, streams[i]);
 }

@@ -485,6 +485,7 @@ static struct program_operator emit_operator(struct emitter *e, const struct str
     case OP_ID_DISTINCT:
         out.kind = op->info->id == OP_ID_DISTINCT ? OPERATOR_DISTINCT : OPERATOR_PARTITION_BY;
         out.is_all = op->args.count == 0 && out.kind == OPERATOR_DISTINCT;
+        out.number = op->keep_ms;
         e->reads->is_all |= out.is_all;
         if (op->args.count == 0) return out;
         emit_value(e, op->args.items[0].value, &out);
@@ -864,6 +865,17 @@ static void register_other_types(struct emitter *e)
     for (uint32_t i = 0; i < e->ast->streams.count; i++) (void)type_of(e, e->ast->streams.items[i]->name.text);
 }
 
+/* An expiring row would raise an alarm such as `when: Plan == null` for every key. */
+static void reject_followed_keep(struct emitter *e, const struct stream_decl *decl)
+{
+    for (uint32_t i = 0; i < decl->ops.count; i++) {
+        const struct op *op = &decl->ops.items[i];
+        if (op->keep_ms > 0 && op_is(op, OP_ID_LOOKUP) && emit_table_of(e, op->step.source.text)->is_followed)
+            report(e->front, E130, op->name.at, "test the row in a filter, as in `.where(...).alarm(clear_for: 10m)`",
+                   "the rows of `%.*s` cannot expire, because an alarm tests them", TEXT_ARGS(op->step.source.text));
+    }
+}
+
 void emit_streams(struct emitter *e)
 {
     uint32_t count = e->ast->streams.count;
@@ -880,6 +892,7 @@ void emit_streams(struct emitter *e)
         streams[i].is_table_only = streams[i].feeds_table && !e->ast->streams.items[i]->role.has_other_use;
     }
     e->reads = NULL;
+    for (uint32_t i = 0; i < count; i++) reject_followed_keep(e, e->ast->streams.items[i]);
     register_other_types(e);
     link_consumers(e, streams, count);
     for (uint32_t i = 0; i < count; i++) streams[i].is_terminal = is_terminal(e->ast->streams.items[i], &streams[i]);

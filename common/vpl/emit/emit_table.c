@@ -110,6 +110,7 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
                                      .path = PROGRAM_NONE,
                                      .predicate = PROGRAM_NONE,
                                      .lookup = lookup,
+                                     .number = op->keep_ms,
                                      .key_names = {.count = op->args.count,
                                                    .partition_index = op->key.index,
                                                    .topic_parts = emit_topic_parts(e, &op->key)}};

@@ -1,5 +1,6 @@
 """Tests that this version continues from the files of every release. See tests/upgrade/README.md."""
 import collections
+import datetime
 import json
 import re
 import shutil
@@ -54,6 +55,11 @@ def test_a_checkpoint_gives_the_results_of_an_uninterrupted_run(program):
         update_increase(expected, program.stem == "event_time")
         # A lookup in rows with a time now waits for the watermark, so the same results come in time order.
         expected["Derived"].sort(key=lambda output: output["timestamp"])
+    if program.parts[-3] == "0.4.1":
+        # That release skipped the first window of a key, with its 24 events, and raised the alarm a minute later.
+        for output in [output for output in expected["Few"] if output["n"] == 0]:
+            end = datetime.datetime.fromisoformat(output["since"]) - datetime.timedelta(minutes=1)
+            output.update(n=24, timestamp=f"{end:%FT%T}.000Z", since=f"{end:%FT%T}.000Z")
     assert by_stream(found) == expected
 
 

@@ -157,6 +157,9 @@ TEST(rescaled_replicas_match_a_single_pipeline)
 {
     static const char *const streams[] = {
         "stream T = In.partition_by(k).window(5).aggregate(sum: sum(n))",
+        "stream T = In.partition_by(k).distinct(v, keep: 1s).emit(n)",
+        "stream R = In.where(v == 0)\nstream T = In.lookup(R, k, keep: 1s).emit(n, row: R.n)",
+        "stream R = In.partition_by(k).distinct(v, keep: 2s)\nstream T = In.lookup(R, k, keep: 1s).emit(n, row: R.n)",
         "stream T = In.partition_by(k).window(2s, sliding: 500ms).aggregate(sum: sum(n), most: max(v))",
         "stream T = In.partition_by(k).window(session: 400ms).aggregate(sum: sum(n))",
         "stream T = In.partition_by(k).emit(n, before: prev(n))",

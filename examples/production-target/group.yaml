@@ -1,0 +1,4 @@
+name: production-target
+pipelines:
+  - name: rule
+    source_file: rule.vpl

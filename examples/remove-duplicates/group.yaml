@@ -1,0 +1,4 @@
+name: remove-duplicates
+pipelines:
+  - name: rule
+    source_file: rule.vpl

@@ -1,0 +1,4 @@
+name: site-wide-value
+pipelines:
+  - name: rule
+    source_file: rule.vpl

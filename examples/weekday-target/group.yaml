@@ -1,0 +1,4 @@
+name: weekday-target
+pipelines:
+  - name: rule
+    source_file: rule.vpl
