@@ -16,9 +16,8 @@ LATENESS_MS, RETAINED, RELAYED = 20, -1, 3
 # $ stands for the prefix of the streams of the current generation.
 SUM = ".aggregate(k, «x: max(v), y: median(n), z: collect(v), »r: sum(n))"
 TOTAL = {"Total": "In.partition_by(k).aggregate(k, «x: stddev(v), »r: [count(), sum(n + 0 * generation)])"}
-# `brief` is longer than a burst and shorter than a pause, so results do not depend on the watermark's exact position.
+# Each revision has another `brief`. It is at least a burst, and shorter than the pause between two bursts.
 BURST_MS, PERIOD_MS = 300, 1200
-IN_BURST = f".where(n % {PERIOD_MS} < {BURST_MS})"
 OPERATORS = {
     **TOTAL,
     "Tumbling": "A.partition_by(k).window(500ms)" + SUM,
@@ -40,8 +39,9 @@ OPERATORS = {
     ".aggregate(k, «x: max(n), »r: [to_int(now()), sum(n)])",
     "Joined": "join(A, B).on(A.k == B.k).window(400ms).emit(k: A.k, r: [A.n« + A.v», B.n« * B.v»])",
     "Found": "B.lookup(A, k).emit(k, r: (A.n« + A.v») ?? 0)",
-    "Fresh": f"A{IN_BURST}.partition_by(k).distinct(v, keep: brief).emit(k, r: n)",
-    "Expiring": f"B{IN_BURST}.lookup($Fresh, k, keep: brief).emit(k, r: [n, $Fresh.r ?? 0])",
+    "Fresh": f"A.where(n % {PERIOD_MS} < {BURST_MS}).partition_by(k).distinct(v, keep: brief)"
+    f".emit(k, r: n, period: div(n, {PERIOD_MS}))",
+    "Expiring": f"B.lookup($Fresh, k, period: div(n, {PERIOD_MS}), keep: 500ms).emit(k, r: [n, $Fresh.r ?? 0])",
     "Followed": "A as a -> B as b .partition_by(k).within(400ms).emit(k: a.k, r: [a.n« + a.v», b.n])",
     "Absent": "A as a .not(B).partition_by(k).within(400ms)«.where(a.v == 0)».emit(k: a.k, r: a.n)",
 }
@@ -296,8 +296,8 @@ class OperatorsModel(TotalModel):
             self.emit("Distinct", n)
         self.emit_since(self.b[-5:][0], "Previous", self.b[-3] if len(self.b) > 2 else 0)
         self.emit("Found", self.row)
-        if n % PERIOD_MS < BURST_MS:
-            self.emit("Expiring", [n, self.fresh.get(n // PERIOD_MS, 0)])
+        fresh = self.fresh.get(n // PERIOD_MS, 0)
+        self.emit("Expiring", [n, fresh if n < fresh + 500 else 0])
         for first in self.unmatched:
             self.emit_since(first, "Followed", [first, n])
         self.unmatched = []

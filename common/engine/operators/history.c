@@ -298,8 +298,12 @@ static bool distinct_on_event(struct pipeline *p, struct stage *stage, const str
     struct cell *cell = stage_admit(p, stage, seen);
     if (cell == NULL) return false;
     stage_renew(p, cell);
-    if (stage_expires_keys(stage)) expiry_renew(p, stage, cell, p->vm.now_ms);
-    return stage->store.count != count;
+    bool is_new = stage->store.count != count;
+    if (stage_expires_keys(stage)) {
+        is_new |= expiry_is_overdue(p, cell, p->vm.now_ms);
+        expiry_renew(p, stage, cell, p->vm.now_ms);
+    }
+    return is_new;
 }
 /* Arrays and maps cannot be decoded from the key, so they have no row. */
 static void distinct_inspect(struct cell_view *view)

@@ -47,6 +47,12 @@ void expiry_renew(struct pipeline *p, struct stage *stage, struct cell *cell, in
     if (cell->due_ms == STORE_NEVER || due_ms > cell->due_ms) stage_set_due(p, stage, cell, due_ms);
 }
 
+bool expiry_is_overdue(const struct pipeline *p, const struct cell *cell, int64_t time_ms)
+{
+    return p->event_time != NULL && cell->due_ms != DEFERRED_MS && cell->due_ms <= time_ms - p->watermark.lateness_ms &&
+           !watermark_is_future(&p->watermark, time_ms);
+}
+
 void expiry_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
     work_record(&p->vm.work, STEPS_PER_KEY);

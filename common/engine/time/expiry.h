@@ -16,6 +16,9 @@ static inline bool stage_expires_keys(const struct stage *stage)
 /* ---- For stages that expire keys ---- */
 /* Postpones the deadline of a cell for an event or row at `time_ms`. A time behind the clock counts as the clock. */
 void expiry_renew(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t time_ms);
+/* True if an event at `time_ms` would have moved the watermark to the cell's deadline. The watermark can be further
+ * behind after an outage, within a batch, or because of another connection. */
+bool expiry_is_overdue(const struct pipeline *p, const struct cell *cell, int64_t time_ms);
 /* Replaces the operator's `on_timer`. Emits nothing. */
 void expiry_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms);
 /* Ends the stage's pause, and postpones all deadlines by its length. */

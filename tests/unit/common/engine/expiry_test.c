@@ -189,6 +189,18 @@ TEST(keep_of_a_loaded_row_starts_at_the_first_watermark)
     CHECK_TEXT(pipeline_find_table(r.p, TABLES_UNLOADED), "");
 }
 
+TEST(keep_drops_no_new_event_while_the_watermark_waits_after_an_outage)
+{
+    OWNED(rule) r = {.time = TIME};
+    deploy(&r, KEEP);
+    fill(&r, 0, 2);
+    (void)pipeline_restart(r.p, ms(100));
+    reconnect(&r, 100);
+    CHECK_STR(send_id(&r, EVENTS, 9, 1), "");
+    CHECK_STR(send_id(&r, EVENTS, 10, 2), "New ");
+    CHECK_STR(send_id(&r, EVENTS, 10, 2), "");
+}
+
 TEST(keep_of_a_row_without_its_time_counts_from_its_arrival)
 {
     OWNED(rule) r = {.time = TIME};
