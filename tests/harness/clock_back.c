@@ -1,5 +1,5 @@
 /* LD_PRELOAD library that sets the wall clock back by CLOCK_BACK_S seconds while the file named by CLOCK_BACK_TRIGGER
- * exists. */
+ * exists. CLOCK_BACK_MONOTONIC selects the monotonic clock instead. */
 #include <dlfcn.h>
 #include <stdlib.h>
 #include <time.h>
@@ -10,7 +10,9 @@ int clock_gettime(clockid_t clock, struct timespec *now)
     static int (*real)(clockid_t, struct timespec *);
     if (real == NULL) real = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
     int rc = real(clock, now);
-    if (clock == CLOCK_REALTIME && access(getenv("CLOCK_BACK_TRIGGER"), F_OK) == 0)
-        now->tv_sec -= atol(getenv("CLOCK_BACK_S"));
+    int is_selected = getenv("CLOCK_BACK_MONOTONIC") == NULL
+                          ? clock == CLOCK_REALTIME
+                          : clock == CLOCK_MONOTONIC || clock == CLOCK_MONOTONIC_COARSE;
+    if (is_selected && access(getenv("CLOCK_BACK_TRIGGER"), F_OK) == 0) now->tv_sec -= atol(getenv("CLOCK_BACK_S"));
     return rc;
 }

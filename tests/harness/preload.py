@@ -100,6 +100,11 @@ def rewindable_clock(trigger, seconds):
     }
 
 
+def skipped_time(trigger, seconds):
+    """Returns an environment in which the monotonic clock jumps ahead when the file `trigger` is created."""
+    return rewindable_clock(trigger, -seconds) | {"CLOCK_BACK_MONOTONIC": "1"}
+
+
 def fast_waits(process_name, trigger):
     """Returns an environment in which each wait of an idle process takes 50 ms while the file `trigger` exists."""
     return {

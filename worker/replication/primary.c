@@ -29,6 +29,9 @@
 /* Inputs pause while more than this is queued for a standby that has caught up. */
 #define UNSENT_BYTES_MAX (4u << 20)
 #define LAG_BYTES_MAX (64u << 20) /* With more lag than this, a new snapshot is cheaper. */
+#define DROPOUTS_REPORTED 4u /* A rolling restart causes fewer. */
+#define DROPOUT_GAP_MS_MAX 600000u /* Dropouts that are further apart are unrelated. */
+#define DROPOUT_HOLD_MS_MIN 30000u
 
 /* A new standby catches up in rounds. Each round covers the records that it lacked at the end of the previous one. */
 struct sync_round {
@@ -54,6 +57,8 @@ struct primary {
     struct sync_round round;
     char *sync_problem; /* See primary_sync_problem. */
     bool has_connect_problem; /* The next successful handshake ends sync_problem. */
+    struct dropouts dropouts; /* Of all standbys of this primary. */
+    char *dropout_cause;
     uint64_t acked_at_check; /* Value of `acked` when the timeout started. */
     /* Record count and send time of the current latency sample. `timed` is 0 if there is no sample. */
     uint64_t timed, timed_ns;
@@ -136,6 +141,33 @@ void primary_report_committed(const struct replication *replication)
     replication->events->on_committed(replication->self, count);
 }
 
+/* ---- Dropouts ---- */
+void dropouts_add(struct dropouts *d, uint64_t now_ms)
+{
+    if (d->count == 0 || now_ms - d->last_ms > DROPOUT_GAP_MS_MAX) *d = (struct dropouts){.first_ms = now_ms};
+    d->count++;
+    d->last_ms = now_ms;
+}
+
+bool dropouts_are_recurring(const struct dropouts *d, uint64_t now_ms)
+{
+    uint64_t pause_ms = now_ms - d->last_ms;
+    if (d->count < DROPOUTS_REPORTED || pause_ms > DROPOUT_GAP_MS_MAX) return false;
+    return pause_ms < DROPOUT_HOLD_MS_MIN || pause_ms < 3 * (d->last_ms - d->first_ms) / (d->count - 1);
+}
+
+static void record_dropout(struct primary *p, const char *why)
+{
+    dropouts_add(&p->dropouts, uv_now(p->timer.loop));
+    mem_replace(&p->dropout_cause, why);
+}
+
+const char *primary_dropout_cause(const struct replication *replication)
+{
+    const struct primary *p = replication->primary;
+    return p != NULL && dropouts_are_recurring(&p->dropouts, uv_now(p->timer.loop)) ? p->dropout_cause : NULL;
+}
+
 /* ---- Sending records ---- */
 static bool is_replicating(const struct primary *p)
 {
@@ -215,6 +247,7 @@ static void fail_link(struct primary *p, const char *why)
         log_standby_event(p, was_in_sync ? EVENT_STANDBY_LOST : EVENT_STANDBY_WAITING, why);
     drop_link(p);
     if (was_in_sync) {
+        record_dropout(p, why);
         p->phase = REPLICATION_LOST;
         replication_notify(p->replication, is_target(p) ? TARGET_LOST : PRIMARY_LOST);
         return;
@@ -584,6 +617,7 @@ static struct primary *link_new(struct replication *replication)
 static void configure_link(struct primary *p, const struct run_standby *standby, uint32_t silence_ms)
 {
     if (p->epoch == standby->epoch) return;
+    if (p->phase == REPLICATION_IN_SYNC) record_dropout(p, "the coordinators removed it; see 'perun events'");
     drop_link(p);
     p->phase = REPLICATION_NONE;
     p->epoch = standby->epoch;
@@ -610,6 +644,7 @@ static void on_closed(uv_handle_t *handle)
     bytes_buffer_free(&p->in);
     free(p->url);
     free(p->sync_problem);
+    free(p->dropout_cause);
     free(p);
 }
 static void on_chunk_timer_closed(uv_handle_t *handle)

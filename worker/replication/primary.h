@@ -35,6 +35,8 @@ uint64_t primary_standby_epoch(const struct replication *replication); /* 0 with
 uint64_t primary_target_epoch(const struct replication *replication); /* 0 without a target. */
 /* Why the assigned standby has not reached sync so far, or NULL if no reason is known. */
 const char *primary_sync_problem(const struct replication *replication);
+/* Returns the cause of the latest dropout while standbys keep dropping out, and otherwise NULL. Borrowed. */
+const char *primary_dropout_cause(const struct replication *replication);
 bool primary_has_unacked(const struct replication *replication); /* True if an acknowledgement is expected. */
 /* True if the primary should wait for its standby, which has applied fewer than `records` or has too much left to read.
  */
@@ -55,3 +57,10 @@ void primary_flush(struct replication *replication); /* Sends the queued records
 void primary_report_committed(const struct replication *replication);
 /* Queues a record that only requests an acknowledgement. */
 void primary_ping(struct replication *replication);
+
+struct dropouts { /* A series of losses of an in-sync standby. Zero-initialize before use. Times are monotonic. */
+    uint64_t count, first_ms, last_ms;
+};
+void dropouts_add(struct dropouts *dropouts, uint64_t now_ms);
+/* True if the series is long enough to be reported, and has not paused for three times its mean interval. */
+bool dropouts_are_recurring(const struct dropouts *dropouts, uint64_t now_ms);

@@ -190,12 +190,15 @@ static void add_standby(struct instance_health *health, const struct control *c,
 {
     const struct standby *standby = &instance->standby;
     struct health_condition *missing = &health->conditions[CONDITION_STANDBY_MISSING];
-    const char *reported = missing->is_present ? missing->cause : NULL; /* The primary reports why a sync fails. */
+    /* The primary reports why a sync fails, or that its standbys keep dropping out. Only the latter has a fix. */
+    bool is_unstable = missing->is_present && missing->fix != NULL;
+    const char *reported = missing->is_present && !is_unstable ? missing->cause : NULL;
     missing->is_present = false;
-    if (!instance_has_feed(instance) || !instance_is_processing(instance) || standby->is_in_sync) return;
-    if (!expects_standby(c, instance)) return;
+    if (!instance_has_feed(instance) || !instance_is_processing(instance) || !expects_standby(c, instance)) return;
     uint64_t since_ms = standby->since_ms > instance->since_ms ? standby->since_ms : instance->since_ms;
     uint64_t alone_ms = standby->lost_at_ms > instance->since_ms ? standby->lost_at_ms : instance->since_ms;
+    missing->is_present = is_unstable;
+    if (standby->is_in_sync || (is_unstable && wall_ms < alone_ms + SYNC_GRACE_MS)) return;
     if (standby->worker == NULL && (c->workers.count < 2 || wall_ms >= since_ms + STANDBY_GRACE_MS)) {
         add(health, CONDITION_STANDBY_MISSING, since_ms, instance_standby_obstacle(c, instance));
         if (standby->error != NULL && missing->cause == standby->error) missing->fix = FAILURE_FIX;

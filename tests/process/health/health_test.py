@@ -11,13 +11,13 @@ import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 
-from tests.harness.cluster import Broker, Cluster, binary
+from tests.harness.cluster import Broker, Cluster, Worker, binary
 from tests.harness.kafka import MockKafka
 from tests.harness.load import new_client
 from tests.harness.logs import Record
 from tests.harness.nats import JetStream
 from tests.harness.payloads import sparkplug
-from tests.harness.preload import failing_sync, faulty_sin, rewindable_clock, slow_disk
+from tests.harness.preload import failing_sync, faulty_sin, rewindable_clock, skipped_time, slow_disk
 from tests.harness.process import ROOT, Process, free_port, wait_until
 
 TABLE, TEXT = (ROOT / "common/model/conditions.def").read_text(), r'\s+"([^"]*)"'
@@ -59,6 +59,14 @@ class Rule(contextlib.ExitStack):
     def own_cluster(self, coordinators=1, **options):
         self.cluster = self.enter_context(Cluster(coordinators=coordinators, broker=False, **options))
         return self.cluster
+
+    def add_worker(self, name, env):
+        """Starts a further worker in the scenario's own cluster."""
+        self.cluster.env = env
+        worker = Worker(self.cluster, name, self.cluster.coordinators[0], PATIENT)
+        self.cluster.workers.append(worker.start())
+        wait_until(lambda: worker.api.get("/readyz").status == 200, 60, "the worker")
+        return worker
 
     def own_broker(self, extra=""):
         broker = Broker(self.folder, extra=extra).start()
@@ -434,6 +442,41 @@ def rejecting_sink(rule):
     rule.expect_cleared("outputs_rejected", "sink_failing")
     rule.expect("outputs_lost", "400", 2)
     rule.acknowledge("outputs_lost")
+
+
+@scenario
+def rarely_used_sink(rule):
+    status, later = 400, rule.folder / "later"
+    rule.own_cluster(workers=0, coordinator_flags=PATIENT)
+    rule.add_worker("w1", skipped_time(later, 55))
+    rule.web_server(lambda: status)
+    rule.deploy(FROM + ".to(web)")
+    rule.publish({}, {})
+    rule.expect("sink_failing", "400")
+    later.touch()
+    rule.expect_cleared("sink_failing")
+    rule.expect("outputs_lost", "400", 2)
+    rule.publish({})
+    rule.expect("sink_failing", "400")
+    status = 200
+    rule.publish({})
+    rule.expect_cleared("sink_failing")
+
+
+@scenario
+def three_refusals(rule):
+    later = rule.folder / "later"
+    rule.own_cluster(workers=0, coordinator_flags=PATIENT)
+    rule.add_worker("w1", skipped_time(later, 61))
+    rule.web_server(lambda: 400)
+    rule.deploy(FROM + ".to(web)")
+    rule.publish({}, {}, {})
+    rule.expect("outputs_lost", "400", 3)
+    rule.expect("sink_failing", "400")
+    later.touch()
+    rule.publish("invalid")
+    rule.expect("inputs_rejected")  # The worker has checked its health since the jump.
+    rule.expect("sink_failing", "400")
 
 
 def delay_responses(rule, seconds, kind):
@@ -882,6 +925,23 @@ def lost_workers(rule):
     rule.expect_cleared("starting", "standby_copying", "standby_missing", "waiting_for_state")
     rule.expect("state_lost", "empty state", 1)
     rule.acknowledge("state_lost")
+
+
+@scenario
+def diverging_standby(rule):
+    """The sine of a small number is 0 on only one of the workers."""
+
+    def is_reported_in_sync(placement):
+        fixes = [c["fix"] for c in placement["conditions"] if c["type"] == "standby_missing"]
+        return (placement["standby"] or {}).get("in_sync") and any("round()" in fix for fix in fixes)
+
+    rule.own_cluster(workers=1, coordinator_flags=PATIENT, worker_flags=PATIENT)
+    rule.add_worker("w2", faulty_sin())
+    rule.deploy(FROM + ".aggregate(v: last(v)).emit(s: sin(v))" + TO)
+    rule.wait_in_sync()
+    cause = "keeps dropping out: the standby's outputs differ"
+    rule.expect("standby_missing", cause, meanwhile=lambda: rule.publish({"v": 0.5}))
+    rule.wait(is_reported_in_sync, "the condition of a standby that is in sync")
 
 
 @scenario

@@ -36,6 +36,11 @@
 #define BEHIND_SAMPLES 9u /* Out of SUSTAINED_CHECKS. */
 #define CAUGHT_UP_SAMPLES 6u
 #define REFUSED_STREAK 3u
+#define REFUSED_MS 60000u /* How long fewer refusals count as the failure of a sink that has accepted nothing yet. */
+#define DROPOUTS_FIX \
+    "if the outputs differ, run one version on all workers and use round() on the results of functions such as " \
+    "exp(); " \
+    "otherwise check the network between the workers, and the load and the log of the standby's worker"
 #define THROTTLED_CHECKS 5u /* Consecutive health checks after which a throttled sink is reported. */
 #define THROTTLED_FIX "check the broker's log, and raise its rate limit or quota or publish fewer outputs"
 #define THROTTLED_MS 2000u /* A sink counts as throttled for this long after a temporary refusal. */
@@ -123,10 +128,13 @@ static bool requests_lost_inputs(const struct channel *channel)
 static void check_refusals(const struct channel *channel, uint64_t settled)
 {
     struct channel_health *health = &channel->data->health;
+    uint64_t now_ms = uv_now(&channel->runner->thread->loop);
+    if (health->refused > 0) health->refused_ms = now_ms;
     health->has_delivered |= settled > health->refused;
     health->refused_streak = settled > health->refused ? 0 : health->refused_streak + health->refused;
     health->refused = 0;
-    if (health->refused_streak >= (health->has_delivered ? REFUSED_STREAK : 1))
+    bool may_be_misconfigured = !health->has_delivered && now_ms < health->refused_ms + REFUSED_MS;
+    if (health->refused_streak >= (may_be_misconfigured ? 1 : REFUSED_STREAK))
         condition_observe(channel->runner, CONDITION_SINK_FAILING, NULL, "%s",
                           channel->runner->data->health.conditions[CONDITION_OUTPUTS_REJECTED].cause);
 }
@@ -555,7 +563,12 @@ static void check_copies(struct runner *runner)
 {
     const struct replication *replication = runner->replication;
     const char *sync_problem = primary_sync_problem(replication);
-    if (sync_problem != NULL)
+    const char *dropout = primary_dropout_cause(replication);
+    /* The coordinators distinguish these two reports by the presence of a fix. */
+    if (dropout != NULL)
+        condition_observe(runner, CONDITION_STANDBY_MISSING, DROPOUTS_FIX, "the standby keeps dropping out: %s",
+                          dropout);
+    else if (sync_problem != NULL)
         condition_observe(runner, CONDITION_STANDBY_MISSING, NULL, "the standby is not in sync: %s", sync_problem);
     /* A sync delays all pipelines of the thread, also those without a journal. */
     if (uv_now(&runner->thread->loop) < runner->thread->syncs.slow_until_ms)

@@ -21,6 +21,7 @@ struct channel_health {
     uint64_t dropped, late_redeliveries, settled; /* As of the last check. */
     uint64_t refused; /* Outputs since the last check. */
     uint64_t refused_streak; /* Outputs that were refused since one was last delivered. */
+    uint64_t refused_ms; /* Loop time of the last check that found a refusal. */
     uint32_t throttled_checks; /* Consecutive checks that followed a temporary refusal. */
     bool has_delivered;
     /* One output at a time is timed, in checks. It has settled once `settled` reaches timed_output. */
