@@ -14,6 +14,8 @@
 #define CONDITION_CATCHING_UP "still receiving the queued inputs"
 /* Starts the reason for a wait or a state reset that is the expected effect of a restore. */
 #define CONDITION_RESTORE_PREFIX "the backup was restored; "
+/* Starts the last part of a fix if that part discards data or undoes a change. Notifications omit it. */
+#define CONDITION_LAST_RESORT "; only if "
 
 /* A row of conditions.def, which is a condition or a further cause of one. */
 enum condition_type {

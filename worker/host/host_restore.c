@@ -138,10 +138,10 @@ static void read_own(struct pipeline_slot *slot)
 static void fail_backup(struct pipeline_slot *slot, const char *cause)
 {
     OWNED(text_builder) why = {0};
-    text_append_format(
-        &why,
-        "cannot restore the state from the backup: %s; remove the cause, or discard that state with perun reset-state",
-        cause);
+    text_append_format(&why,
+                       "cannot restore the state from the backup: %s; remove the cause; only if you cannot, discard "
+                       "that state with perun reset-state",
+                       cause);
     bytes_buffer_free(&slot->restore.downloaded);
     fail(slot, text_builder_cstr(&why));
 }

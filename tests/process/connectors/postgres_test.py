@@ -324,7 +324,7 @@ def test_correcting_a_table_name_loses_queued_rows_only_with_consent(scene, db, 
     scene.put(TOTALS.replace('"t"', '"old"'))
     db.sql("ALTER TABLE old RENAME TO t")
     scene.send(range(10))
-    scene.wait_error("view of the correct table, or drop them with 'perun apply --discard-backlog'")
+    scene.wait_error("correct table; only if they are unwanted, drop them with 'perun apply --discard-backlog'")
     wait_until(lambda: b'"records":10,' in scene.api.get("metrics").body, what="the backlog")
     refused = put(TOTALS)
     assert refused.status == 409 and 'drops the table "old"' in refused.json["error"]

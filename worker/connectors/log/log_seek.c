@@ -277,8 +277,9 @@ static void report_deleted_commits(const struct topic *topic)
     if (seek->loss.length > 0) return;
     text_append_format(&seek->loss, "topic \"%s\" was read before, but ", topic->filter->filter);
     topic->client->driver->explain_deleted_commits(topic->client, &seek->loss, &seek->fix);
-    text_append_cstr(&seek->fix,
-                     "; otherwise set on_data_loss to \"continue\" on the connector to read all retained records");
+    text_append_cstr(
+        &seek->fix,
+        "; only if you cannot, set on_data_loss to \"continue\" on the connector to read all retained records");
 }
 
 static void resume(const struct topic *topic, struct log_partition *partition)

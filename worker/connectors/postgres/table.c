@@ -96,7 +96,8 @@ static bool read_columns(struct pg_table *table, struct pg_session *session, con
     if (pg_rows(session) == 0)
         return pg_fail(session, UNDEFINED_TABLE,
                        "table \"%s\" does not exist; create it or correct the name. If rows are queued, first create "
-                       "it as a view of the correct table, or drop them with 'perun apply --discard-backlog'",
+                       "it as a view of the correct table; only if they are unwanted, drop them with 'perun apply "
+                       "--discard-backlog'",
                        name);
     table->identifier = mem_strdup(pg_value(session, 0, AT_TABLE));
     table->version = mem_strdup(pg_value(session, 0, AT_VERSION));

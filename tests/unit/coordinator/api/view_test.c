@@ -67,7 +67,8 @@ TEST(connector_secrets_are_masked)
     "\"since\":\"2026-03-01T10:00:" second ".000Z\",\"count\":0,\"unit\":null," \
     "\"problem\":\"pipeline has failed or does not start\",\"cause\":" cause "," \
     "\"impact\":\"the pipeline produces no output; its events queue at the broker\"," \
-    "\"fix\":\"correct the program or connector and run 'perun apply FILE', or undo the last update with: " \
+    "\"fix\":\"correct what the cause names, such as a password, a connector or the program, and apply any changed " \
+    "file; only if the last update caused the failure, undo it with: " \
     "perun rollback grp\",\"acknowledgeable\":false,\"alert\":\"PerunPipelineNotRunning\"}"
 #define HEALTHY STATELESS("healthy", "")
 #define FAILED STATELESS("failing", NOT_RUNNING("py#0", "05", "\"no \\\"broker\\\"\""))
