@@ -88,6 +88,17 @@ void notifier_urls_free(struct notifier_urls *urls)
 
 /* ---- Checks ---- */
 
+/* The API identifies the cause of a condition only by its problem. Rejected inputs have the fix of the table unless
+ * they were lost at a limit (see condition_is_minor). */
+static bool is_about_invalid_inputs(const struct finding *finding)
+{
+    OWNED(text_builder) fix = {0};
+    condition_append_fix(&fix, CONDITION_INPUTS_REJECTED, json_text_or(finding->condition, "group", ""),
+                         json_text_or(finding->condition, "pipeline", ""));
+    return strcmp(finding->text.problem, condition_def(CONDITION_INPUTS_MISTYPED).problem) == 0 ||
+           strcmp(finding->text.fix, text_builder_cstr(&fix)) == 0;
+}
+
 /* The API marks both losses and recurring faults as acknowledgeable. The name distinguishes them, because no condition
  * has causes of both kinds. */
 static enum notice_class class_of(const struct finding *finding)
@@ -101,7 +112,7 @@ static enum notice_class class_of(const struct finding *finding)
             return NOTICE_LOSS;
     for (size_t i = 0; i < ARRAY_COUNT(settings); i++)
         if (strcmp(finding->text.name, settings[i]) == 0) return NOTICE_SETTING;
-    return NOTICE_FAULT;
+    return is_about_invalid_inputs(finding) ? NOTICE_INVALID_INPUTS : NOTICE_FAULT;
 }
 
 /* Removes what a viewer may not read, and what is not printable. The result borrows from *text. */
@@ -152,6 +163,15 @@ static bool may_quote_device(const struct finding *finding)
            !condition_is_named(CONDITION_SINK_BACKLOG, finding->text.name);
 }
 
+/* The reader of a message cannot verify that a destructive step is necessary. */
+static void omit_last_resort(struct text_builder *advice)
+{
+    const char *start = text_builder_cstr(advice), *last_resort = strstr(start, CONDITION_LAST_RESORT);
+    if (last_resort == NULL) return;
+    advice->length = (size_t)(last_resort - start);
+    text_append_cstr(advice, "; for further steps, run: perun doctor");
+}
+
 static void observe(struct notices *notices, const struct doctor *d, const struct finding *finding, uint64_t now_ms)
 {
     OWNED(text_builder) cause = {0}, fix = {0};
@@ -167,6 +187,11 @@ static void observe(struct notices *notices, const struct doctor *d, const struc
         append_defanged(&fix, finding->text.fix, false);
     else
         doctor_append_fix(&fix, d, finding);
+    omit_last_resort(&cause);
+    omit_last_resort(&fix);
+    /* A rule has one daily limit for both kinds of invalid inputs, and for all of its replicas. */
+    bool is_per_rule = observation.class == NOTICE_INVALID_INPUTS;
+    if (is_per_rule) observation.kind = "";
     if (observation.class == NOTICE_LOSS)
         text_append_format(&fix, "; to clear this finding, run: perun acknowledge %s",
                            json_text_or(doctor_owner_of(finding), "group", ""));
@@ -175,7 +200,8 @@ static void observe(struct notices *notices, const struct doctor *d, const struc
     if (finding->subjects.count == 0) notices_observe(notices, &observation, now_ms);
     MAP_EACH (entry, &finding->subjects) {
         OWNED(text_builder) subject = {0};
-        text_append_cstr(&subject, entry->key);
+        if (strcmp(finding->text.name, "coordinator_down") == 0) text_append_cstr(&subject, "coordinator ");
+        text_append(&subject, is_per_rule ? text_slice(entry->key, strcspn(entry->key, "#")) : text_of(entry->key));
         observation.subject = make_public(&subject);
         notices_observe(notices, &observation, now_ms);
     }
@@ -320,7 +346,7 @@ bool notifier_send_once(struct client *client, const struct notifier_urls *urls,
     check(&n.notices, client, d);
     send_message(&n);
     bool is_accepted = await_response(&n, &n.notify);
-    if (!notices_take_heartbeat(&n.notices)) return is_accepted;
+    if (notices_has_critical(&n.notices, 0)) return is_accepted;
     request(&n, &n.heartbeat, NULL);
     return await_response(&n, &n.heartbeat) && is_accepted;
 }

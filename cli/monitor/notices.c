@@ -6,6 +6,7 @@
 
 #define CONFIRM_MS 60000u
 #define END_MS 30000u /* A finding has ended after this time without an observation. */
+#define STABLE_MS 300000u /* A finding that returns sooner is flapping. */
 #define QUIET_MS 300000u /* Between two messages. */
 #define RETRY_MS 20000u
 #define UNDELIVERED_MS_MAX 300000u
@@ -26,6 +27,8 @@ struct notice {
     uint64_t count, sent_count; /* The occurrences at the latest check, and at the latest delivery. */
     uint64_t since_ms, seen_ms; /* The first and the latest observation of this occurrence. */
     uint64_t lasted_ms; /* The time for which it has been observed, without the gaps. */
+    uint64_t sent_ms; /* The latest delivery. */
+    bool has_returned; /* It has ended and returned, and has not been absent for STABLE_MS since. */
     bool is_confirmed; /* A fault stays confirmed until its end is delivered. */
     bool is_sent; /* Its start has been delivered, and its end has not. */
     bool was_sent; /* This or an earlier occurrence has been delivered. */
@@ -37,6 +40,22 @@ static bool has_ended(const struct notices *n, const struct notice *notice)
     return n->check_ms >= notice->seen_ms + END_MS;
 }
 
+static bool has_stayed_absent(const struct notices *n, const struct notice *notice)
+{
+    return n->check_ms >= notice->seen_ms + STABLE_MS;
+}
+
+/* Messages treat a flapping fault as present between its occurrences. */
+static bool is_flapping(const struct notice *notice)
+{
+    return notice->class == NOTICE_FAULT && notice->has_returned && (notice->is_sent || notice->is_confirmed);
+}
+
+static bool is_resolved(const struct notices *n, const struct notice *notice)
+{
+    return has_ended(n, notice) && !is_flapping(notice);
+}
+
 static bool is_unsent_start(const struct notice *notice)
 {
     return notice->is_confirmed && !notice->is_sent;
@@ -45,13 +64,13 @@ static bool is_unsent_start(const struct notice *notice)
 /* A fault that began and ended while the receiver was down also has an unsent end. */
 static bool is_unsent_end(const struct notices *n, const struct notice *notice)
 {
-    return notice->class == NOTICE_FAULT && has_ended(n, notice) && (notice->is_sent || notice->is_confirmed);
+    return notice->class == NOTICE_FAULT && is_resolved(n, notice) && (notice->is_sent || notice->is_confirmed);
 }
 
 static bool is_repeated(const struct notices *n, const struct notice *notice)
 {
     bool has_grown = notice->class == NOTICE_LOSS && notice->count > notice->sent_count;
-    return notice->is_sent && !has_ended(n, notice) &&
+    return notice->is_sent && !is_resolved(n, notice) &&
            (notice->class == NOTICE_FAULT || (has_grown && n->check_ms >= n->remind_at_ms));
 }
 
@@ -72,6 +91,16 @@ void notices_free(struct notices *n)
 
 /* ---- Checks ---- */
 
+/* The return counts as one interval, so that occurrences that only one check sees also add up. A loss ends only by an
+ * acknowledgement, so its return is a new loss. */
+static void record_return(const struct notices *n, struct notice *notice, uint64_t now_ms)
+{
+    bool is_new = notice->class == NOTICE_LOSS ? has_ended(n, notice) : has_stayed_absent(n, notice);
+    if (is_resolved(n, notice) && !is_unsent_end(n, notice)) notice->since_ms = now_ms;
+    notice->lasted_ms = is_new ? 0 : notice->lasted_ms + NOTICES_CHECK_MS;
+    notice->has_returned |= !is_new && has_ended(n, notice);
+}
+
 void notices_observe(struct notices *n, const struct observation *o, uint64_t now_ms)
 {
     OWNED(text_builder) key = {0};
@@ -83,8 +112,8 @@ void notices_observe(struct notices *n, const struct observation *o, uint64_t no
         map_put(&n->items, text_builder_view(&key), notice);
     } else if (notice->seen_ms == n->check_ms) {
         notice->lasted_ms += now_ms - n->check_ms;
-    } else if (has_ended(n, notice) && !is_unsent_end(n, notice)) {
-        notice->since_ms = now_ms;
+    } else if (notice->seen_ms != now_ms) {
+        record_return(n, notice, now_ms);
     }
     notice->count = o->count + (notice->seen_ms == now_ms ? notice->count : 0);
     notice->seen_ms = now_ms;
@@ -108,7 +137,7 @@ static void keep_hidden(struct notices *n, bool is_complete, const struct map *u
         struct notice *notice = entry->value;
         bool is_hidden = !is_complete || (!notice->is_critical && map_get_cstr(&critical, notice->subject) != NULL);
         MAP_EACH (node, unexamined) is_hidden |= text_ends_with(text_of(notice->subject), node->key);
-        if (is_hidden && (notice->is_confirmed || notice->is_sent) && !has_ended(n, notice)) notice->seen_ms = now_ms;
+        if (is_hidden && (notice->is_confirmed || notice->is_sent) && !is_resolved(n, notice)) notice->seen_ms = now_ms;
     }
 }
 
@@ -120,14 +149,16 @@ void notices_end_check(struct notices *n, bool is_complete, const struct map *un
     n->check_ms = now_ms;
     MAP_EACH (entry, &n->items) {
         struct notice *notice = entry->value;
+        if (has_stayed_absent(n, notice)) notice->has_returned = false;
+        if (notice->class == NOTICE_INVALID_INPUTS && now_ms >= notice->sent_ms + CLOCK_DAY_MS) notice->is_sent = false;
         if (has_ended(n, notice)) {
-            notice->lasted_ms = 0;
             if (notice->class != NOTICE_FAULT) notice->is_confirmed = false;
             if (notice->class == NOTICE_LOSS) notice->is_sent = false;
         }
         has_news |= is_unsent_start(notice) || is_unsent_end(n, notice) ||
                     (is_repeated(n, notice) && now_ms >= n->remind_at_ms);
-        if (now_ms >= notice->seen_ms + FORGET_MS && !is_unsent_end(n, notice))
+        bool is_muted = notice->class == NOTICE_INVALID_INPUTS && notice->is_sent;
+        if (now_ms >= notice->seen_ms + FORGET_MS && !is_unsent_end(n, notice) && !is_muted)
             notice_destroy(map_remove_cstr(&n->items, entry->key));
     }
     if (!has_news) n->undelivered_since_ms = 0;
@@ -141,7 +172,7 @@ bool notices_is_due(const struct notices *n)
     bool is_due = false, is_urgent = false;
     MAP_EACH (entry, &n->items) {
         const struct notice *notice = entry->value;
-        if (notice->class == NOTICE_FAULT && !has_ended(n, notice) && notice->since_ms > latest_start_ms)
+        if (notice->class == NOTICE_FAULT && !is_resolved(n, notice) && notice->since_ms > latest_start_ms)
             latest_start_ms = notice->since_ms;
     }
     MAP_EACH (entry, &n->items) {
@@ -156,18 +187,21 @@ bool notices_is_due(const struct notices *n)
     return n->check_ms >= n->retry_at_ms && (is_urgent || (is_due && n->check_ms >= n->quiet_until_ms));
 }
 
-/* In the first minute of the process, any critical finding withholds the first heartbeat. Otherwise a process that
- * keeps restarting would send a heartbeat at each start. */
-bool notices_take_heartbeat(struct notices *n)
+bool notices_has_critical(const struct notices *n, uint64_t total_ms)
 {
-    bool is_starting = n->check_ms < n->first_check_ms + CONFIRM_MS && n->heartbeat_at_ms == 0;
-    if (n->check_ms < n->heartbeat_at_ms) return false;
-    if (n->undelivered_since_ms != 0 && n->check_ms >= n->undelivered_since_ms + UNDELIVERED_MS_MAX) return false;
     MAP_EACH (entry, &n->items) {
         const struct notice *notice = entry->value;
-        if (notice->is_critical && (notice->lasted_ms >= CONFIRM_MS || (is_starting && notice->seen_ms == n->check_ms)))
-            return false;
+        if (notice->is_critical && !has_ended(n, notice) && notice->lasted_ms >= total_ms) return true;
     }
+    return false;
+}
+
+bool notices_take_heartbeat(struct notices *n)
+{
+    bool is_first = n->heartbeat_at_ms == 0;
+    if (n->check_ms < (is_first ? n->first_check_ms + HEARTBEAT_MS : n->heartbeat_at_ms)) return false;
+    if (n->undelivered_since_ms != 0 && n->check_ms >= n->undelivered_since_ms + UNDELIVERED_MS_MAX) return false;
+    if (notices_has_critical(n, is_first ? 0 : CONFIRM_MS)) return false;
     n->heartbeat_at_ms = n->check_ms + HEARTBEAT_MS - NOTICES_CHECK_MS / 2; /* The nearest check sends it. */
     return true;
 }
@@ -178,7 +212,7 @@ static enum section section_of(const struct notices *n, const struct notice *not
 {
     if (is_unsent_end(n, notice)) return ENDED;
     if (is_repeated(n, notice)) return notice->is_critical ? STILL_CRITICAL : STILL_WARNING;
-    if (notice->is_sent || notice->seen_ms != n->check_ms) return NOT_LISTED;
+    if (notice->is_sent || (notice->seen_ms != n->check_ms && !is_flapping(notice))) return NOT_LISTED;
     return notice->is_critical ? NEW_CRITICAL : NEW_WARNING;
 }
 
@@ -256,7 +290,7 @@ void notices_begin_delivery(struct notices *n, const char *sender, struct text_b
     MAP_EACH (entry, &n->items) {
         struct notice *notice = entry->value;
         notice->section = section_of(n, notice);
-        if (notice->seen_ms != n->check_ms && !is_repeated(n, notice)) continue;
+        if (notice->seen_ms != n->check_ms && !is_repeated(n, notice) && !is_flapping(notice)) continue;
         is_failing |= notice->is_critical;
         is_degraded = true;
         omitted += notice->section == NOT_LISTED;
@@ -282,6 +316,7 @@ void notices_end_delivery(struct notices *n, bool is_delivered, uint64_t now_ms)
         notice->is_sent = notice->section != ENDED;
         notice->is_confirmed &= notice->is_sent;
         notice->was_sent = true;
+        notice->sent_ms = now_ms;
         notice->sent_count = notice->count;
     }
     n->undelivered_since_ms = 0;

@@ -1,8 +1,10 @@
 /* Decides when findings are sent to the owner of a site, and writes the message. The module does no I/O. All times are
  * monotonic milliseconds, and must not decrease.
  *
- * - A finding is confirmed once it has been present for a minute. A gap shorter than 30 s pauses that count, and a
- *   longer one ends the finding.
+ * - A finding is confirmed once it has been present for a minute in total. The total is reset after five minutes
+ *   without the finding.
+ * - A finding ends after 30 s without an observation. If it returns before its total is reset, it is flapping. The end
+ *   of a flapping fault is sent only after five minutes.
  * - A message also lists the findings that are not confirmed yet, so that one fault causes one message.
  * - The end of a finding waits up to five minutes for the end of those that began with it or later, so that one
  *   recovery causes one message.
@@ -18,6 +20,7 @@ enum notice_class {
     NOTICE_FAULT, /* Is repeated daily, and its end is sent. */
     NOTICE_LOSS, /* Is sent once, and repeated daily only if its count has grown. */
     NOTICE_SETTING, /* Is sent once. */
+    NOTICE_INVALID_INPUTS, /* Is sent at most daily, even if it ends and returns. */
 };
 
 struct observation { /* A finding that needs action. The strings are valid UTF-8, may be empty, and are copied. */
@@ -47,6 +50,9 @@ bool notices_is_due(const struct notices *notices);
  * message. Checks may continue meanwhile. */
 void notices_begin_delivery(struct notices *notices, const char *sender, struct text_builder *out);
 void notices_end_delivery(struct notices *notices, bool is_delivered, uint64_t now_ms);
-/* Returns true once a minute, unless a critical finding has lasted a minute or a message is five minutes overdue. */
+/* True if a critical finding has not ended, and has been present for at least `total_ms`. */
+bool notices_has_critical(const struct notices *notices, uint64_t total_ms);
+/* Returns true once a minute, unless a critical finding has lasted a minute or a message is five minutes overdue.
+ * The first heartbeat needs a minute of checks and no critical finding, so that a crash loop sends none. */
 bool notices_take_heartbeat(struct notices *notices);
 void notices_free(struct notices *notices);

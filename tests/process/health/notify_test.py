@@ -1,21 +1,24 @@
 """Sends notifications and heartbeats to a real HTTPS receiver. tests/unit/cli tests their timing."""
 import contextlib
+import itertools
 import json
 import os
+import re
 import signal
 import socket
 import ssl
+import subprocess
 import threading
 
 import pytest
 
 from tests.harness.certificates import create_ca, sign
 from tests.harness.cli import perun
-from tests.harness.cluster import Broker, binary
+from tests.harness.cluster import Broker, Cluster, binary
 from tests.harness.grown_site import GrownSite
 from tests.harness.load import new_client
-from tests.harness.preload import fast_waits
-from tests.harness.process import Process, free_port, wait_until
+from tests.harness.preload import fast_waits, rewindable_clock
+from tests.harness.process import ROOT, Process, free_port, wait_until
 from tests.harness.run_process import RunProcess
 from tests.harness.webhook import Webhook
 
@@ -164,8 +167,91 @@ def test_a_joined_machine_reports_the_loss_and_the_return_of_the_quorum(tmp_path
         wait_conditions(site.api, set())
         message = receiver.next_message()
         assert " is degraded\n" in message and "Resolved: the cluster has no leader" in message
-        assert "Still a warning: 3: coordinator is not responding" in message
+        assert "Still a warning: coordinator 3: coordinator is not responding" in message
+        assert "perun members remove" not in message and "perun delete" not in message
         receiver.wait_heartbeats(1)
+
+
+def test_a_start_with_a_dead_broker_sends_no_heartbeat(tmp_path, broker, receiver):
+    with RunProcess(tmp_path, "site") as site:
+        assert site.terminate() == 0
+    broker.process.terminate()
+    with contextlib.ExitStack() as stack:
+        site = stack.push(RunProcess(tmp_path, "site", env=receiver.fast_env()))
+        site.start()  # The site is not ready while its rules wait for the broker.
+        wait_conditions(site.api, {("a", "connector_down"), ("b", "connector_down")})
+        assert " is failing" in receiver.next_message() and receiver.heartbeats() == 0
+        broker.start()
+        receiver.wait_heartbeats(1)
+
+
+def test_invalid_inputs_are_sent_once_per_rule_and_hide_no_other_cause(tmp_path, receiver):
+    def publish():
+        """Keeps the conditions present. The last input keeps the rule usable and advances its watermark."""
+        lines = "\n".join([*payloads, '{"v": 1, "ts": NOW}', ""]).replace("NOW", str(next(seconds)))
+        argv = ["mosquitto_pub", "-p", str(cluster.broker.port), "-q", "1", "-t", "in", "-l"]
+        subprocess.run(argv, input=lines, text=True, check=True, timeout=60)
+
+    def wait_severities(*expected):
+        def severities():
+            publish()
+            return tuple(c["severity"] for c in cluster.api().get("conditions").json["conditions"] if c["count"])
+
+        wait_until(lambda: severities() == expected, 60, f"the severities {expected}")
+
+    def wait_message(text):
+        receiver.wait(lambda: publish() or any(text in message for message in receiver.messages()), text)
+
+    later, seconds = tmp_path / "later", itertools.count(1700009000)
+    payloads = ['{"v": "unavailable", "ts": NOW}', "unavailable"]
+    source = 'stream S = E.from(mq, topic: "in", time: ts).where(v > 0).window(1s).aggregate(n: count())'
+    with Cluster(coordinators=1, workers=1, env=rewindable_clock(later, -120)) as cluster:
+        cluster.add_mqtt_connector()
+        pipeline = {"name": "p", "source": source + '.to(mq, topic: "out")'}
+        cluster.api().put("pipeline-groups/g?wait=9", {"pipelines": [pipeline]}).require_success()
+        wait_severities("info", "info")
+        later.touch()
+        wait_severities("degraded", "degraded")
+        argv = [binary(), "doctor", "--watch", "--server", cluster.peer_urls[0]]
+        with contextlib.ExitStack() as stack:
+            stack.callback(Process("doctor", argv, tmp_path, env=receiver.fast_env("perun")).start().stop)
+            wait_message("Warning: g/p: ")
+            payloads.clear()
+            perun(None, "acknowledge", "g", "--server", cluster.peer_urls[0])
+            receiver.wait_heartbeats(7)
+            assert [message.count("g/p: ") for message in receiver.messages()] == [1]
+            payloads.append('{"v":' * 70 + "1" + "}" * 70)
+            wait_message("Cause: too_deep")
+            payloads.clear()
+            wait_message("Resolved: g/p: pipeline rejected inputs")
+            payloads += ['{"v": 1, "ts": 1700000000}'] * 100
+            wait_message("Warning: g/p: events arrived after the watermark")
+
+
+def test_the_absence_rule_of_the_guide_reports_a_site_that_never_had_an_input(tmp_path, broker):
+    guide = (ROOT / "docs/operations/monitoring.md").read_text()
+    (tmp_path / "site/silent.vpl").write_text(re.search(r"^table Sites[^`]*", guide, re.M)[0].replace("10m", "1s"))
+    (tmp_path / "site/sites.csv").write_text("name\nplant\n")
+    with Webhook(lambda request: 200) as chat:
+        write_connector(tmp_path, "chat", "http", url=chat.url)
+        with RunProcess(tmp_path, "site"):
+            wait_until(lambda: chat.accepted, 60, "the alarm")
+            subprocess.run(["mosquitto_pub", "-p", str(broker.port), "-t", "sensors/a", "-m", "{}"], check=True)
+            wait_until(lambda: len(chat.accepted) >= 2, 60, "the end of the alarm")
+    texts = [json.loads(request.body)["text"] for request in chat.accepted[:2]]
+    assert texts == ["No sensor data: raised", "No sensor data: cleared"]
+
+
+def test_destructive_advice_is_marked_as_the_last_resort():
+    destructive = r"perun (rollback|release|reset-state|delete|members remove|invite --replace)|accept (the|its) loss"
+    for table in ("common/model/conditions.def", "cli/monitor/findings.def"):
+        joined = re.sub(r'"\s+"', "", (ROOT / table).read_text())
+        for row in re.split(r"^X\(", joined, flags=re.M)[1:]:
+            if re.search(r', INFO, (\w+, )?""', row):
+                continue  # Information is never sent.
+            for text in re.findall(r'"((?:[^"\\]|\\.)*)"', row):
+                is_runbook_note = text.endswith(".")
+                assert is_runbook_note or not re.search(destructive, text.split("; only if ")[0]), text
 
 
 def test_a_test_message_hides_restricted_details_from_an_admin_key(tmp_path, broker, receiver):

@@ -95,9 +95,9 @@ static const char *run(struct play *play, unsigned seconds)
 TEST(findings_shorter_than_a_minute_send_nothing)
 {
     OWNED(play) play = {
-        .faults = {CRITICAL("down", "a", 20, 80), CRITICAL("down", "a", 120, 180), WARNING("slow", "b", 70, 130)}};
-    CHECK_STR(run(&play, 240), "");
-    CHECK_STR(play.heartbeats.data, "0 60 120 180 240 ");
+        .faults = {CRITICAL("down", "a", 70, 130), CRITICAL("down", "a", 430, 490), WARNING("slow", "b", 70, 130)}};
+    CHECK_STR(run(&play, 540), "");
+    CHECK_STR(play.heartbeats.data, "60 120 180 240 300 360 420 480 540 ");
 }
 
 TEST(a_fault_gives_one_message_and_one_recovery_although_its_text_changes)
@@ -107,7 +107,7 @@ TEST(a_fault_gives_one_message_and_one_recovery_although_its_text_changes)
     CHECK_STR(play.last.data, "m is failing\n\nCritical: a: down\nCause: for 160 s\nFix: repair it");
     play_free(&play);
     CHECK_STR(run(&play, 800), "[160] m is failing. Critical: a: down.\n[720] m is healthy. Resolved: a: down.\n");
-    CHECK_STR(play.heartbeats.data, "0 60 120 720 780 ");
+    CHECK_STR(play.heartbeats.data, "60 120 720 780 ");
 }
 
 TEST(findings_that_begin_and_end_in_turn_share_their_messages)
@@ -146,7 +146,7 @@ TEST(only_a_new_critical_finding_does_not_wait_five_minutes)
 
 TEST(flapping_at_any_pace_gives_at_most_one_message_in_five_minutes)
 {
-    for (unsigned down_s = 20; down_s <= 400; down_s += 10) {
+    for (unsigned down_s = 10; down_s <= 400; down_s += 10) {
         for (unsigned up_s = 10; up_s <= 400; up_s += 10) {
             OWNED(play) play = {0};
             unsigned period_s = down_s + up_s, count = 0, previous_s = 0, s;
@@ -157,10 +157,66 @@ TEST(flapping_at_any_pace_gives_at_most_one_message_in_five_minutes)
                 CHECK(count++ == 0 || s >= previous_s + 300);
                 previous_s = s;
             }
-            CHECK_INT(count > 0, down_s > 60 || up_s < 30);
+            CHECK_INT(count > 0, down_s > 60 || up_s < 300);
+            /* Only the first occurrence can be reported as resolved too early. */
+            if (up_s < 300) CHECK(count == 2 || (count == 4 && down_s > 60 && period_s > 360));
             CHECK(count == 0 || text_starts_with(text_builder_view(&play.last), "m is healthy"));
         }
     }
+}
+
+TEST(an_intermittent_fault_adds_up_and_is_resolved_after_five_clear_minutes)
+{
+    OWNED(play) play = {0};
+    for (unsigned i = 0; i < 6; i++) play.faults[i] = (struct fault)CRITICAL("down", "a", 100 + i * 95, 155 + i * 95);
+    CHECK_STR(run(&play, 920), "[200] m is failing. Critical: a: down.\n[920] m is healthy. Resolved: a: down.\n");
+    CHECK_STR(play.heartbeats.data, "60 120 180 270 370 460 560 650 710 770 830 890 ");
+}
+
+TEST(a_message_between_two_occurrences_lists_a_flapping_fault)
+{
+    OWNED(play) play = {
+        .faults = {CRITICAL("down", "a", 0, 100), CRITICAL("down", "a", 300, 320), WARNING("low", "c", 400, 500)}};
+    CHECK_STR(run(&play, HOUR_S), "[60] m is failing. Critical: a: down.\n"
+                                  "[460] m is failing. Warning: c: low. Still critical: a: down.\n"
+                                  "[760] m is healthy. Resolved: a: down. Resolved: c: low.\n");
+}
+
+TEST(a_steady_fault_after_a_flapping_one_is_resolved_without_delay)
+{
+    OWNED(play) play = {
+        .faults = {CRITICAL("down", "a", 0, 20), CRITICAL("down", "a", 100, 120), CRITICAL("down", "a", 500, 1000)}};
+    CHECK_STR(run(&play, HOUR_S), "[560] m is failing. Critical: a: down.\n[1020] m is healthy. Resolved: a: down.\n");
+}
+
+TEST(a_rolling_restart_and_a_few_edits_send_nothing)
+{
+    OWNED(play) play = {.faults = {WARNING("lost", "w1", 100, 150), WARNING("alone", "a", 100, 120),
+                                   WARNING("lost", "w2", 200, 250), WARNING("alone", "a", 200, 220),
+                                   WARNING("lost", "w3", 300, 350), WARNING("alone", "a", 300, 320)}};
+    for (unsigned i = 6; i < 11; i++) play.faults[i] = (struct fault)WARNING("blocked", "a", i * 60, i * 60 + 10);
+    CHECK_STR(run(&play, HOUR_S), "");
+}
+
+TEST(invalid_inputs_are_sent_at_most_daily_and_without_a_recovery)
+{
+    OWNED(play) play = {.faults = {CRITICAL("down", "a", 9000, 9500)}};
+    for (unsigned i = 0; i < 20; i++)
+        play.faults[i + 1] = (struct fault)ONCE(NOTICE_INVALID_INPUTS, "bad", i * 7000, i * 7000 + 600, i);
+    CHECK_STR(run(&play, 3 * DAY_S), "[60] m is degraded. Warning: a: bad.\n"
+                                     "[9060] m is failing. Critical: a: down.\n"
+                                     "[9520] m is healthy. Resolved: a: down.\n"
+                                     "[91060] m is degraded. Warning: a: bad.\n");
+    OWNED(play) steady = {.faults = {ONCE(NOTICE_INVALID_INPUTS, "bad", 0, 2 * DAY_S, 1)}};
+    CHECK_STR(run(&steady, 3 * DAY_S),
+              "[60] m is degraded. Warning: a: bad.\n[86460] m is degraded. Warning: a: bad.\n");
+}
+
+TEST(the_first_heartbeat_needs_a_minute_and_no_critical_finding)
+{
+    OWNED(play) play = {.faults = {CRITICAL("down", "a", 60, 200)}};
+    (void)run(&play, 300);
+    CHECK_STR(play.heartbeats.data, "220 280 ");
 }
 
 TEST(a_fault_that_returns_before_its_end_is_sent_is_no_news)
@@ -227,7 +283,7 @@ TEST(a_retry_has_the_current_state_and_the_heartbeat_stops_meanwhile)
 {
     OWNED(play) play = {.faults = {WARNING("low", "c", 0, 200), WARNING("slow", "a", 500, NEVER)}, .down_to_s = 600};
     CHECK_STR(run(&play, 700), "[600] m is degraded. Warning: a: slow. Resolved: c: low.\n");
-    CHECK_STR(play.heartbeats.data, "0 60 120 180 240 300 600 660 ");
+    CHECK_STR(play.heartbeats.data, "60 120 180 240 300 600 660 ");
     CHECK(play.attempts <= 600 / 20);
 }
 
@@ -235,7 +291,7 @@ TEST(the_heartbeat_resumes_if_an_undelivered_message_is_obsolete)
 {
     OWNED(play) play = {.faults = {ONCE(NOTICE_SETTING, "open", 0, 500, 0)}, .down_to_s = NEVER};
     CHECK_STR(run(&play, 600), "");
-    CHECK_STR(play.heartbeats.data, "0 60 120 180 240 300 520 580 ");
+    CHECK_STR(play.heartbeats.data, "60 120 180 240 300 520 580 ");
 }
 
 TEST(a_process_that_starts_with_a_critical_finding_sends_no_heartbeat)
