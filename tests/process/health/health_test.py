@@ -11,6 +11,8 @@ import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from tests.harness.cluster import Broker, Cluster, Worker, binary
 from tests.harness.kafka import MockKafka
 from tests.harness.load import new_client
@@ -61,12 +63,10 @@ class Rule(contextlib.ExitStack):
         return self.cluster
 
     def add_worker(self, name, env):
-        """Starts a further worker in the scenario's own cluster."""
         self.cluster.env = env
         worker = Worker(self.cluster, name, self.cluster.coordinators[0], PATIENT)
         self.cluster.workers.append(worker.start())
         wait_until(lambda: worker.api.get("/readyz").status == 200, 60, "the worker")
-        return worker
 
     def own_broker(self, extra=""):
         broker = Broker(self.folder, extra=extra).start()
@@ -442,41 +442,6 @@ def rejecting_sink(rule):
     rule.expect_cleared("outputs_rejected", "sink_failing")
     rule.expect("outputs_lost", "400", 2)
     rule.acknowledge("outputs_lost")
-
-
-@scenario
-def rarely_used_sink(rule):
-    status, later = 400, rule.folder / "later"
-    rule.own_cluster(workers=0, coordinator_flags=PATIENT)
-    rule.add_worker("w1", skipped_time(later, 55))
-    rule.web_server(lambda: status)
-    rule.deploy(FROM + ".to(web)")
-    rule.publish({}, {})
-    rule.expect("sink_failing", "400")
-    later.touch()
-    rule.expect_cleared("sink_failing")
-    rule.expect("outputs_lost", "400", 2)
-    rule.publish({})
-    rule.expect("sink_failing", "400")
-    status = 200
-    rule.publish({})
-    rule.expect_cleared("sink_failing")
-
-
-@scenario
-def three_refusals(rule):
-    later = rule.folder / "later"
-    rule.own_cluster(workers=0, coordinator_flags=PATIENT)
-    rule.add_worker("w1", skipped_time(later, 61))
-    rule.web_server(lambda: 400)
-    rule.deploy(FROM + ".to(web)")
-    rule.publish({}, {}, {})
-    rule.expect("outputs_lost", "400", 3)
-    rule.expect("sink_failing", "400")
-    later.touch()
-    rule.publish("invalid")
-    rule.expect("inputs_rejected")  # The worker has checked its health since the jump.
-    rule.expect("sink_failing", "400")
 
 
 def delay_responses(rule, seconds, kind):
@@ -928,23 +893,6 @@ def lost_workers(rule):
 
 
 @scenario
-def diverging_standby(rule):
-    """The sine of a small number is 0 on only one of the workers."""
-
-    def is_reported_in_sync(placement):
-        fixes = [c["fix"] for c in placement["conditions"] if c["type"] == "standby_missing"]
-        return (placement["standby"] or {}).get("in_sync") and any("round()" in fix for fix in fixes)
-
-    rule.own_cluster(workers=1, coordinator_flags=PATIENT, worker_flags=PATIENT)
-    rule.add_worker("w2", faulty_sin())
-    rule.deploy(FROM + ".aggregate(v: last(v)).emit(s: sin(v))" + TO)
-    rule.wait_in_sync()
-    cause = "keeps dropping out: the standby's outputs differ"
-    rule.expect("standby_missing", cause, meanwhile=lambda: rule.publish({"v": 0.5}))
-    rule.wait(is_reported_in_sync, "the condition of a standby that is in sync")
-
-
-@scenario
 def broken_disk(rule):
     rule.own_cluster(workers=1)
     worker = rule.cluster.workers[0]
@@ -1028,3 +976,57 @@ def test_every_condition_appears_and_clears():
     of_files |= {"restoring"}  # See tests/process/cli/quiet_site_test.py.
     of_upgrades = {"program_outdated"}  # See tests/process/cluster/outdated_program_test.py.
     assert set().union(*(run.result() for run in runs)) == set(ROWS) - of_files - of_upgrades
+
+
+@pytest.fixture
+def rule():
+    """A rule on a cluster without workers."""
+    with Cluster(coordinators=1, workers=0, coordinator_flags=PATIENT) as cluster, Rule(cluster, "g") as running:
+        yield running
+
+
+def test_two_refusals_are_critical_for_a_minute(rule):
+    status, later = 400, rule.folder / "later"
+    rule.add_worker("w1", skipped_time(later, 55))
+    rule.web_server(lambda: status)
+    rule.deploy(FROM + ".to(web)")
+    rule.publish({}, {})
+    rule.expect("sink_failing", "400")
+    later.touch()
+    rule.expect_cleared("sink_failing")
+    rule.expect("outputs_lost", "400", 2)
+    rule.publish({})
+    rule.expect("sink_failing", "400")
+    status = 200
+    rule.publish({})
+    rule.expect_cleared("sink_failing")
+
+
+def test_three_refusals_stay_critical(rule):
+    later = rule.folder / "later"
+    rule.add_worker("w1", skipped_time(later, 61))
+    rule.web_server(lambda: 400)
+    rule.deploy(FROM + ".to(web)")
+    rule.publish({}, {}, {})
+    rule.expect("outputs_lost", "400", 3)
+    rule.expect("sink_failing", "400")
+    later.touch()
+    rule.publish("invalid")
+    rule.expect("inputs_rejected")  # The worker has checked its health since the jump.
+    rule.expect("sink_failing", "400")
+
+
+def test_a_standby_that_keeps_diverging_is_reported(rule):
+    """The sine of a small number is 0 on only one of the workers."""
+
+    def is_reported_in_sync(placement):
+        fixes = [c["fix"] for c in placement["conditions"] if c["type"] == "standby_missing"]
+        return (placement["standby"] or {}).get("in_sync") and any("round()" in fix for fix in fixes)
+
+    rule.add_worker("w1", None)
+    rule.add_worker("w2", faulty_sin())
+    rule.deploy(FROM + ".aggregate(v: last(v)).emit(s: sin(v))" + TO)
+    rule.wait_in_sync()
+    cause = "keeps dropping out: the standby's outputs differ"
+    rule.expect("standby_missing", cause, meanwhile=lambda: rule.publish({"v": 0.5}))
+    rule.wait(is_reported_in_sync, "the condition of a standby that is in sync")
