@@ -162,8 +162,8 @@ static enum file_state decide_orphan(const struct pass *pass, const struct file_
 static void keep_orphan(const struct spec_item *item, struct part *orphan, bool is_alone)
 {
     OWNED(text_builder) fix = {0};
-    text_append_cstr(
-        &fix, "to keep it, restore its file ('perun export' prints the program); to delete it with its state, run: ");
+    text_append_cstr(&fix, "to keep it, restore its file ('perun export' prints the program); only if it is unwanted, "
+                           "delete it and its state: ");
     deployed_append_delete_command(
         &fix, &(struct deployed_pipeline){.group = item->name, .name = orphan->name, .is_alone = is_alone});
     part_settle(orphan, PART_SKIPPED, fix.data);
