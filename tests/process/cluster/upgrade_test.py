@@ -19,7 +19,7 @@ from tests.upgrade.stopped_cluster import BROKER_PORT, Client, FixedCluster
 from tests.upgrade.stopped_cluster import contents, fixed_ports, refusal, unpack
 
 RELEASE_0_3 = ROOT / "tests/upgrade/0.3.0"
-RECENT = [ROOT / "tests/upgrade" / version for version in ("0.4.0", "0.4.1")]
+RECENT = [ROOT / "tests/upgrade" / version for version in ("0.4.0", "0.4.1", "0.5.0")]
 CHECKPOINTS = sorted(ROOT.glob("tests/upgrade/*/checkpoints/*.vpl"))
 # The aggregates, operators and window kinds that no release has yet. Empty this set when you add a release's fixtures.
 UNRELEASED = set()
