@@ -18,6 +18,11 @@ SUM = ".aggregate(k, «x: max(v), y: median(n), z: collect(v), »r: sum(n))"
 TOTAL = {"Total": "In.partition_by(k).aggregate(k, «x: stddev(v), »r: [count(), sum(n + 0 * generation)])"}
 # Each revision has another `brief`. It is at least a burst, and shorter than the pause between two bursts.
 BURST_MS, PERIOD_MS = 300, 1200
+# This stream fills a table, so it has no sinks. The operators of a sink can replace its fields.
+UNIQUE = (
+    f"A.where(n % {PERIOD_MS} < {BURST_MS}).partition_by(k).distinct(v, keep: brief)"
+    f".emit(k, r: n, period: div(n, {PERIOD_MS}))"
+)
 OPERATORS = {
     **TOTAL,
     "Tumbling": "A.partition_by(k).window(500ms)" + SUM,
@@ -39,9 +44,8 @@ OPERATORS = {
     ".aggregate(k, «x: max(n), »r: [to_int(now()), sum(n)])",
     "Joined": "join(A, B).on(A.k == B.k).window(400ms).emit(k: A.k, r: [A.n« + A.v», B.n« * B.v»])",
     "Found": "B.lookup(A, k).emit(k, r: (A.n« + A.v») ?? 0)",
-    "Fresh": f"A.where(n % {PERIOD_MS} < {BURST_MS}).partition_by(k).distinct(v, keep: brief)"
-    f".emit(k, r: n, period: div(n, {PERIOD_MS}))",
-    "Expiring": f"B.lookup($Fresh, k, period: div(n, {PERIOD_MS}), keep: 500ms).emit(k, r: [n, $Fresh.r ?? 0])",
+    "Fresh": "$Unique.emit(k, r)",
+    "Expiring": f"B.lookup($Unique, k, period: div(n, {PERIOD_MS}), keep: 500ms).emit(k, r: [n, $Unique.r ?? 0])",
     "Followed": "A as a -> B as b .partition_by(k).within(400ms).emit(k: a.k, r: [a.n« + a.v», b.n])",
     "Absent": "A as a .not(B).partition_by(k).within(400ms)«.where(a.v == 0)».emit(k: a.k, r: a.n)",
 }
@@ -389,7 +393,7 @@ def program(rule, revision=0, generation=0):
     if rule.kind == "table":
         source += f'stream Rows = TableRow.from(mq, topic: "rows/{rule.group}/+")\n'
     if "Fresh" in streams_of(rule):
-        source += f"let brief = {BURST_MS + 50 * (revision % 2)}ms\n"
+        source += f"let brief = {BURST_MS + 50 * (revision % 2)}ms\nstream G{generation}Unique = {UNIQUE}\n"
     if "Over" in streams_of(rule):
         source += f"stream Limit = {LIMIT}\n"
     if rule.upstream:
