@@ -35,6 +35,7 @@ struct part { /* Owns all of its fields. */
     bool is_postponed; /* It is pending, but the current attempt leaves it out. */
     /* Set by rules_compare. */
     bool is_deployed; /* The cluster has exactly this content. */
+    bool has_other_program; /* The cluster has its pipeline, but with another program. */
     bool has_zones; /* The cluster's pipeline has the rules of a time zone, which is_deployed ignores. */
     bool lacks_secrets; /* The cluster's connector was restored from a backup that omits its secrets. */
     uint64_t deployed_hash; /* Identifies the connector or program in the cluster. 0 if there is none. */

@@ -369,6 +369,7 @@ static int compare_group(struct client *client, const struct spec_item *item)
         part->has_zones = has_zones(stored);
         part->is_deployed =
             part->kind == PART_SETTINGS ? stored_spec(&merge) != NULL : rules_is_in_spec(part, stored_spec(&merge));
+        part->has_other_program = stored != NULL && !part->is_deployed;
     }
     exit_code = dry_run(&merge, client, item, NULL, &is_same);
     PARTS_EACH (part, &item->parts)

@@ -377,18 +377,34 @@ static void print_overrides(const struct pass *pass)
     MAP_EACH (e, &pass->after.entries) {
         const struct file_entry *entry = e->value;
         if (entry->state == FILE_OVERRIDDEN && entry->cause != NULL && warnings_is_new("%s", entry->cause))
-            screen_log("%s: %s; that change stays until you edit the file or run 'perun apply %s'", entry->file,
-                       entry->cause, entry->file);
+            screen_log("%s: %s; that change stays until you edit the file", entry->file, entry->cause);
     }
 }
 
-/* Names single files, because applying their folder would undo the API's changes to other rules. */
+/* Returns the narrowest argument of `perun apply` for a part. A wider one undoes the API's changes to other rules. */
+static const char *path_to_apply(const struct pass *pass, const struct spec_item *item, const struct part *part)
+{
+    if (part->kind == PART_RULE) return part->path;
+    const char *spec = item->parts.items[0].path;
+    /* `perun apply` finds the spec of a listed program only in the program's own folder. */
+    char *folder = input_folder_of(part->path), *spec_folder = input_folder_of(spec);
+    bool is_beside_spec = part->map.count > 0 && input_is_same_file(folder, spec_folder);
+    free(folder);
+    free(spec_folder);
+    if (is_beside_spec && part->has_other_program) return part->path;
+    /* Applying a spec without its folder deletes the rules that have joined one of its groups. */
+    for (const struct spec_item *other = pass->items.items; other < pass->items.items + pass->items.count; other++)
+        if (other->has_rules && strcmp(other->parts.items[0].path, spec) == 0) return pass->r->path;
+    return spec;
+}
+
 static void print_refused_files(struct pass *pass)
 {
     OWNED(map) paths = {0};
     for (size_t i = 0; i < pass->items.count; i++)
         PARTS_EACH (part, &pass->items.items[i].parts)
-            if (part_has_failed(part) && part->kind != PART_ORPHAN) map_put_cstr(&paths, part->path, part);
+            if (part_has_failed(part) && part->kind != PART_ORPHAN)
+                map_put_cstr(&paths, path_to_apply(pass, &pass->items.items[i], part), part);
     MAP_EACH (path, &paths)
         fprintf(stderr, "If a flag is suggested above, add it to 'perun apply %s' in another terminal.\n", path->key);
 }

@@ -373,6 +373,33 @@ def test_the_advice_for_a_refused_file_keeps_the_changes_to_other_rules(tmp_path
         assert site.api.get("pipeline-groups/site").json["sources"] == {"too-hot": edited, "total": counter}
 
 
+@pytest.mark.parametrize(
+    "group, program, advised",
+    [("site", "total.vpl", "site/total.vpl"), ("own", "lib/total.vpl", "site/group.json"), ("site", None, "site")],
+    ids=["beside-its-spec", "in-another-folder", "inline-beside-rules"],
+)
+def test_the_advice_for_a_pipeline_of_a_spec_adds_and_deletes_no_rule(tmp_path, plant, group, program, advised):
+    def pipelines():
+        return {name: site.api.get(f"pipeline-groups/{name}").json["sources"] for name in ("site", group)}
+
+    (plant.site / "total.vpl").unlink()
+    pipeline = {"name": "listed"} | ({"source_file": program} if program else {"source": TOTAL})
+    (plant.site / "group.json").write_text(json.dumps({"name": group, "pipelines": [pipeline]}))
+    file = plant.site / (program or "group.json")
+    if program:
+        file.parent.mkdir(exist_ok=True)
+        file.write_text(TOTAL)
+    with RunProcess(tmp_path, "site", "--watch") as site:
+        assert plant.add_one() == 1
+        expected = pipelines()
+        expected[group]["listed"] = TOTAL.replace("sum(v)", "count()")
+        advice = save(site, file, file.read_text().replace("sum(v)", "count()"), "If a flag is suggested")
+        path = re.search("'perun apply (.*)'", advice)[1]
+        applied = perun(tmp_path, "apply", path, "--allow-state-reset", "--server", site.url)
+        assert applied.returncode == 0 and pipelines() == expected, applied
+        assert path == advised
+
+
 @pytest.mark.parametrize("file", ["site/total.vpl", "site/hall/total.vpl"])
 def test_doctor_warns_about_a_rule_whose_file_is_gone(tmp_path, plant, file):
     rule, never_had_a_file = tmp_path / file, ("site", "file_overridden")
