@@ -230,7 +230,8 @@ static void on_loaded(struct state_job *job)
     struct pipeline_slot *slot = job->slot;
     struct stored_copy *own = slot_copy(slot);
     if (job->rc == ERR_OBSOLETE)
-        text_append_cstr(&job->why, "; let perun 0.3.0 run all pipelines of the group, and upgrade from a new backup");
+        text_append_cstr(&job->why,
+                         "; let perun 0.3.0 run all pipelines of the group, and restore a new backup with 0.4.1");
     if (job->rc == ERR_OBSOLETE || job->rc == ERR_FULL) {
         return_next(job);
         if (is_current(job)) fail(slot, text_builder_cstr(&job->why));

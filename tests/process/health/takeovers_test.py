@@ -27,7 +27,7 @@ def conditions(site, kind):
 
 
 @pytest.mark.parametrize("names", ["ab", "a"], ids=["shared", "alone"])
-def test_a_running_copy_is_reported_by_both_sites(site, tmp_path, names):
+def test_a_running_copy_warns_and_the_original_reports_a_loss(site, tmp_path, names):
     connector = f'connector mq = mqtt(host: "127.0.0.1", port: {site.cluster.broker.port})\n'
     (tmp_path / "site").mkdir()
     for name in names:

@@ -39,8 +39,7 @@
 #define REFUSED_MS 60000u /* How long fewer refusals count as the failure of a sink that has accepted nothing yet. */
 #define DROPOUTS_FIX \
     "if the outputs differ, run one version on all workers and use round() on the results of functions such as " \
-    "exp(); " \
-    "otherwise check the network between the workers, and the load and the log of the standby's worker"
+    "exp(); otherwise check the network between the workers, and the load and the log of the standby's worker"
 #define THROTTLED_CHECKS 5u /* Consecutive health checks after which a throttled sink is reported. */
 #define THROTTLED_FIX "check the broker's log, and raise its rate limit or quota or publish fewer outputs"
 #define THROTTLED_MS 2000u /* A sink counts as throttled for this long after a temporary refusal. */
