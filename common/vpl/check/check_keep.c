@@ -43,12 +43,20 @@ static bool is_keep(const struct checker *c, const struct op *op, const struct a
     }
 }
 
+/* True for a literal, a global, or arithmetic on them, such as `24 * 3600`. */
+static bool is_fixed(const struct checker *c, const struct expr *expr)
+{
+    if (expr->kind == EXPR_NAME) return map_get(&c->globals, expr->name) != NULL;
+    if (expr->kind != EXPR_CHAIN) return expr->kind == EXPR_LITERAL;
+    for (uint32_t i = 0; i < expr->operands.count; i++)
+        if (!is_fixed(c, expr->operands.items[i])) return false;
+    return true;
+}
+
 static void warn_of_key_column(struct checker *c, const struct arg *key)
 {
-    const struct expr *value = key->value;
-    bool is_fixed =
-        value->kind == EXPR_LITERAL || (value->kind == EXPR_NAME && map_get(&c->globals, value->name) != NULL);
-    if (key->name.text.length > 0 && (text_is(key->name.text, "keep") ? is_fixed : is_constant_duration(c, value)))
+    if (key->name.text.length == 0) return;
+    if (text_is(key->name.text, "keep") ? is_fixed(c, key->value) : is_constant_duration(c, key->value))
         report(c->front, W035, key->name.at, "to forget old rows, use `keep` with a duration, as in `keep: 1h`",
                "`%.*s` is a key column here, not a time limit", TEXT_ARGS(key->name.text));
 }
