@@ -261,6 +261,7 @@ static size_t append_paragraph(struct text_builder *out, const struct notices *n
     text_append_format(out, "\n\n%s", labels[first->section]);
     append_detail(out, ": ", text_builder_cstr(&subjects));
     append_detail(out, ": ", first->problem);
+    if (is_flapping(first)) text_append_cstr(out, " (occurred repeatedly)");
     if (first->section != ENDED) append_causes(out, &causes);
     return count;
 }

@@ -169,7 +169,8 @@ TEST(an_intermittent_fault_adds_up_and_is_resolved_after_five_clear_minutes)
 {
     OWNED(play) play = {0};
     for (unsigned i = 0; i < 6; i++) play.faults[i] = (struct fault)CRITICAL("down", "a", 100 + i * 95, 155 + i * 95);
-    CHECK_STR(run(&play, 920), "[200] m is failing. Critical: a: down.\n[920] m is healthy. Resolved: a: down.\n");
+    CHECK_STR(run(&play, 920),
+              "[200] m is failing. Critical: a: down (occurred repeatedly).\n[920] m is healthy. Resolved: a: down.\n");
     CHECK_STR(play.heartbeats.data, "60 120 180 270 370 460 560 650 710 770 830 890 ");
 }
 
@@ -177,9 +178,10 @@ TEST(a_message_between_two_occurrences_lists_a_flapping_fault)
 {
     OWNED(play) play = {
         .faults = {CRITICAL("down", "a", 0, 100), CRITICAL("down", "a", 300, 320), WARNING("low", "c", 400, 500)}};
-    CHECK_STR(run(&play, HOUR_S), "[60] m is failing. Critical: a: down.\n"
-                                  "[460] m is failing. Warning: c: low. Still critical: a: down.\n"
-                                  "[760] m is healthy. Resolved: a: down. Resolved: c: low.\n");
+    CHECK_STR(run(&play, HOUR_S),
+              "[60] m is failing. Critical: a: down.\n"
+              "[460] m is failing. Warning: c: low. Still critical: a: down (occurred repeatedly).\n"
+              "[760] m is healthy. Resolved: a: down. Resolved: c: low.\n");
 }
 
 TEST(a_steady_fault_after_a_flapping_one_is_resolved_without_delay)
