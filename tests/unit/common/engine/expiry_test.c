@@ -201,6 +201,56 @@ TEST(keep_drops_no_new_event_while_the_watermark_waits_after_an_outage)
     CHECK_STR(send_id(&r, EVENTS, 10, 2), "");
 }
 
+TEST(keep_passes_no_duplicate_from_a_clock_that_is_ahead)
+{
+    OWNED(rule) r = {.time = TIME};
+    OWNED(text_builder) json = {0};
+    struct pipeline_result result;
+    deploy_streams(&r, "stream New = In.distinct(id" KEEP ")");
+    CHECK_STR(send_id(&r, EVENTS, 0, 1), "New ");
+    text_builder_clear(&r.outputs);
+    pipeline_input(r.p, EVENTS, TEXT("events"), payload_of(&json, 120, 1), ms(1), &result);
+    CHECK_STR(text_builder_cstr(&r.outputs), "");
+}
+
+TEST(keep_that_is_added_covers_the_ids_ahead_of_the_watermark)
+{
+    for (uint32_t has_watermark = 0; has_watermark < 2; has_watermark++) {
+        OWNED(rule) r = {.time = TIME ", allowed_lateness: 30s"};
+        deploy_streams(&r, "stream New = In.distinct(id)");
+        if (has_watermark) (void)send_id(&r, ROWS, 0, 1);
+        CHECK_STR(send_id(&r, EVENTS, 0, 1), "New ");
+        deploy_streams(&r, "stream New = In.distinct(id" KEEP ")");
+        CHECK_STR(send_id(&r, EVENTS, 39, 1), "");
+    }
+}
+
+TEST(keep_that_is_added_leaves_the_table_loaded)
+{
+    OWNED(rule) r = {0};
+    deploy(&r, "");
+    CHECK(pipeline_mark_loaded(r.p, 0));
+    deploy(&r, KEEP);
+    fill(&r, 0, 2);
+    check_deadline(&r, 10);
+    CHECK_TEXT(pipeline_find_table(r.p, TABLES_UNLOADED), "");
+}
+
+TEST(keep_forgets_a_deleted_row_and_so_does_its_removal)
+{
+    for (uint32_t is_removed = 0; is_removed < 2; is_removed++) {
+        OWNED(rule) r = {.time = TIME};
+        struct pipeline_result result;
+        deploy(&r, KEEP);
+        fill(&r, 0, 1);
+        (void)send_id(&r, EVENTS, 5, 1);
+        pipeline_input(r.p, ROWS, TEXT("rows"), bytes_of("", 0), ms(5), &result);
+        if (is_removed) deploy(&r, "");
+        (void)send_id(&r, EVENTS, 10, 1);
+        CHECK_INT(pipeline_table(r.p, 0).rows, 0);
+    }
+}
+
 TEST(keep_of_a_row_without_its_time_counts_from_its_arrival)
 {
     OWNED(rule) r = {.time = TIME};
