@@ -135,6 +135,15 @@ static bool is_domain_label(const char *label)
     return letters >= 2 && !isdigit((uint8_t)label[letters]);
 }
 
+/* True if the character at `at` can turn the surrounding part of `text` into a link. */
+static bool forms_address(const char *text, const char *at)
+{
+    if (*at != '.') return strncmp(at, "://", 3) == 0;
+    /* Markdown links anything after "www.", and a browser accepts other spellings of the remaining dots and letters. */
+    if (at - text >= 3 && strncasecmp(at - 3, "www", 3) == 0) return true;
+    return at > text && strchr(" `", at[-1]) == NULL && is_domain_label(at + 1);
+}
+
 /* Appends text that a device may have chosen, so that no chat finds a mention or a link in it. The chats have no common
  * escape syntax, so the changes are visible. `keeps_addresses` leaves plain URLs and host names intact. */
 static void append_defanged(struct text_builder *out, const char *text, bool keeps_addresses)
@@ -142,25 +151,27 @@ static void append_defanged(struct text_builder *out, const char *text, bool kee
     for (const char *at = text; *at != '\0'; at++) {
         bool is_prefix = at[1] != ' ' && at[1] != '\0';
         bool is_markup = is_prefix && strchr("@~&", *at) != NULL;
-        bool is_address = strncmp(at, "://", 3) == 0 ||
-                          (*at == '.' && at > text && strchr(" `", at[-1]) == NULL && is_domain_label(at + 1));
         if (*at == '(' && text_ends_with(text_builder_view(out), "]"))
             text_append_cstr(out, " (");
         else if (*at == '<' && is_prefix)
             text_append_cstr(out, "\u2039");
-        else if (is_markup || (is_address && !keeps_addresses))
+        else if (is_markup || (!keeps_addresses && forms_address(text, at)))
             text_append_format(out, "[%c]", *at);
         else
             text_append_char(out, *at);
     }
 }
 
-/* The causes of the other findings name the user's own servers and files. */
+/* The causes of the other findings name the user's own servers, files and tables, sometimes in a command. */
 static bool may_quote_device(const struct finding *finding)
 {
-    return finding->condition != NULL && json_text_or(finding->condition, "file", NULL) == NULL &&
-           !condition_is_named(CONDITION_CONNECTOR_DOWN, finding->text.name) &&
-           !condition_is_named(CONDITION_SINK_BACKLOG, finding->text.name);
+    static const enum condition_type about_setup[] = {
+        CONDITION_BROKER_DROPS,    CONDITION_BUFFER_FULL,     CONDITION_CONNECTOR_DOWN,
+        CONDITION_DIRECTORY_MOVED, CONDITION_NOT_RUNNING,     CONDITION_PROGRAM_OUTDATED,
+        CONDITION_SINK_BACKLOG,    CONDITION_STANDBY_BLOCKED, CONDITION_UPDATE_BLOCKED};
+    for (size_t i = 0; i < ARRAY_COUNT(about_setup); i++)
+        if (condition_is_named(about_setup[i], finding->text.name)) return false;
+    return finding->condition != NULL && json_text_or(finding->condition, "file", NULL) == NULL;
 }
 
 /* The reader of a message cannot verify that a destructive step is necessary. */

@@ -286,7 +286,7 @@ def test_a_device_cannot_put_a_mention_or_a_link_into_a_message(tmp_path, broker
         "<!channel> <users/all> <@U1> @all": "‹!channel> ‹users/all> ‹[@]U1> [@]all",
         "<https://a.example|Sign in>": "‹https[:]//a[.]example|Sign in>",
         "[Sign in](//1) @(//1) &commat;all ~lobby": "[Sign in] (//1) [@] (//1) [&]commat;all [~]lobby",
-        "oven7/v1.2 www.a.example пример.рф": "oven7/v1.2 www.a[.]example пример[.]рф",
+        "oven7/v1.2 www.1a.e%78ample пример.рф": "oven7/v1.2 www[.]1a.e%78ample пример[.]рф",
     }
     for n in range(len(topics)):
         (tmp_path / f"site/r{n}.vpl").write_text(f'stream S = In.from(plant, topic: "{n}/#").where(v > 1)')
@@ -306,6 +306,15 @@ def test_a_device_cannot_put_a_mention_or_a_link_into_a_message(tmp_path, broker
     (message,) = receiver.messages()
     for n, shown in enumerate(topics.values()):
         assert f" {n}/{shown}" in message and f"perun trace site/r{n}" in message
+
+
+def test_a_message_leaves_the_names_of_the_users_own_setup_intact(tmp_path, receiver):
+    source = 'connector hook = http(url: "http://127.0.0.1:1", token: "file:mes.token")\nstream S = timer(1h).to(hook)'
+    with Cluster(coordinators=1, workers=1, broker=False, worker_flags=["--secrets-dir", tmp_path]) as cluster:
+        cluster.api().put("pipeline-groups/g", {"pipelines": [{"name": "p", "source": source}]}).require_success()
+        wait_conditions(cluster.api(), {("p", "not_running")})
+        perun(None, "doctor", "--server", cluster.peer_urls[0], "--notify", "env:PERUN_NOTIFY", variables=receiver.env)
+    assert "there is no file mes.token in" in receiver.messages()[0]
 
 
 def test_a_receiver_that_never_responds_does_not_delay_the_stop(tmp_path, broker):
