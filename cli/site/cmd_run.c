@@ -324,7 +324,7 @@ static void guard_files(struct site *site)
 static void add_own_secrets(const struct site *site)
 {
     own_secrets_add_key(site->options->api_key);
-    own_secrets_add_file(site->options->api_keys);
+    coordinator_protect_key_file(site->options->api_keys);
     own_secrets_add_file(site->options->site_key_file);
     own_secrets_add_key("-----BEGIN " JOIN_FILE_LABEL); /* Matches the join files of all machines. */
     for (enum machine_file file = 0; file < MACHINE_FILES; file++)

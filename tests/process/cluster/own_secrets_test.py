@@ -52,13 +52,15 @@ def test_a_site_refuses_its_files_under_any_name(tmp_path, broker):
     (tmp_path / "symlink").symlink_to(keys)
     os.link(keys, tmp_path / "link")
     shutil.copy(keys, tmp_path / "copy")
+    (tmp_path / "keys.json~").write_text(json.dumps({"keys": [{"key": KEY, "role": "admin", "name": "earlier"}]}))
+    (tmp_path / "admin-key").write_text(KEY + "\n")
     env = {"PERUN_CLUSTER_SECRET_FILE": "created-later"}
     site = RunProcess(tmp_path, "site", "--api-keys", keys, "--secrets-dir", ".", env=env)
     site.argv[1:1] = ["--config", "config.yaml"]
     with site:
         api = Api(site.url, KEY)
         check_files(api, broker, "keys.json", keys, "site/../keys.json", "symlink", "link", "copy")
-        check_files(api, broker, "config.yaml", "created-later")
+        check_files(api, broker, "config.yaml", "created-later", "keys.json~", "admin-key")
         error = try_connector(api, broker, tls="true", ca_file="file:keys.json")["error"]
         assert REASON in error and "ca_file" in error
         (tmp_path / "new").write_text(json.dumps({"keys": [{"key": KEY, "role": "admin", "name": "new"}]}))
