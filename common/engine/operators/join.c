@@ -291,8 +291,8 @@ static void join_shift(struct pipeline *p, struct stage *stage, struct cell *cel
 static bool is_event_valid(const struct stage *stage, const struct stored_event *stored, uint32_t side)
 {
     if (stored->is_unmatched && (side > 0 || !stage->op->join->is_outer)) return false;
-    return stored->expires_ms == NO_EVENT ||
-           (stored->expires_ms >= CLOCK_MS_MIN && stored->expires_ms <= CLOCK_MS_MAX + LIMIT_VPL_DURATION_MS_MAX);
+    if (stored->expires_ms == NO_EVENT) return !stored->is_unmatched;
+    return stored->expires_ms >= CLOCK_MS_MIN && stored->expires_ms <= CLOCK_MS_MAX + LIMIT_VPL_DURATION_MS_MAX;
 }
 /* Every row must be in the list of its side. */
 static bool join_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
