@@ -149,7 +149,7 @@ static bool forms_address(const char *text, const char *at)
 static void append_defanged(struct text_builder *out, const char *text, bool keeps_addresses)
 {
     for (const char *at = text; *at != '\0'; at++) {
-        bool is_prefix = at[1] != ' ' && at[1] != '\0';
+        bool is_prefix = at[1] != ' ' && at[1] != '\0' && strncmp(at, "<= ", 3) != 0;
         bool is_markup = is_prefix && strchr("@~&", *at) != NULL;
         if (*at == '(' && text_ends_with(text_builder_view(out), "]"))
             text_append_cstr(out, " (");

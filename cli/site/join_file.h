@@ -4,7 +4,7 @@
 
 #include "cli/client/machine.h"
 
-#define JOIN_FILE_LABEL "PERUN JOIN FILE"
+#define JOIN_FILE_LABEL "PERUN JOIN FILE" /* An incompatible format needs another label. */
 
 void join_file_write(struct text_builder *out, const struct machine *machine);
 /* Returns NULL, or the problem as a static phrase such as "is damaged". The caller frees *out in either case. */

@@ -43,7 +43,7 @@ find_compose() {
     elif [ -z "$wanted" ] && has_v2; then wanted=v2; fi
     case $wanted in
         "")
-            command -v docker-compose >/dev/null || skip "neither docker compose nor docker-compose is installed"
+            command -v docker-compose >/dev/null || exit_without_engine "neither docker compose nor docker-compose is installed"
             compose="docker-compose"
             ;;
         v1) has_v1 || skip "docker-compose 1.29 is not installed"; compose="docker-compose" ;;

@@ -440,7 +440,7 @@ const struct event_part *check_resolve_part(const struct checker *c, const struc
 void check_add_part(struct checker *c, struct scope *scope, const struct event_part *part);
 void check_join(struct checker *c, struct stream_state *state);
 
-/* ---- Lookup tables (check_table.c and check_table_file.c) ---- */
+/* ---- Lookup tables (check_table.c, check_table_file.c and check_keep.c) ---- */
 /* Moves `keep` from the arguments to op->keep_ms. Call it before the operator is checked. */
 void check_take_keep(struct checker *c, struct op *op);
 /* Refuses the `keep` of a lookup whose rows cannot expire. The sources of its table must be known. */
