@@ -371,7 +371,8 @@ def execute_with_reports(title, argv, environment, detects_leaks):
         }
         output, status, times = execute(title, argv, environment | options)
         logs = [path.read_text(errors="replace") for path in sorted(pathlib.Path(folder).iterdir())]
-    reports = [log.split("Shadow bytes")[0] for log in logs if SANITIZER_ERROR.search(log)]
+    # tests/harness/faulty_sin.c crashes a worker on purpose.
+    reports = [log.split("Shadow bytes")[0] for log in logs if SANITIZER_ERROR.search(log) and "faulty_sin" not in log]
     return "\n".join([output, *reports]), status or len(reports), times
 
 
