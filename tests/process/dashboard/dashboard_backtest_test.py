@@ -185,12 +185,13 @@ def endless_backtest(site, folder):
             os.close(terminal)
 
 
-def test_a_looping_or_crashing_rule_ends_only_its_backtest(site, tmp_path):
+@pytest.mark.parametrize("end, error", [(signal.SIGSEGV, b"perun crashed"), (signal.SIGKILL, b"exceeded its limit")])
+def test_a_looping_or_crashing_rule_ends_only_its_backtest(site, tmp_path, end, error):
     with endless_backtest(site, tmp_path) as (command, terminal):
         assert "busy with another backtest" in diff(site, tmp_path, RULE.format(**NEW)).stderr
         (sandbox,) = wait_until(lambda: len(found := sandboxes(site)) == 1 and found)
-        os.kill(sandbox, signal.SIGKILL)
-        read_until(terminal, b"The backtest crashed")
+        os.kill(sandbox, end)
+        read_until(terminal, error)
         assert command.wait(30) == 1
     with endless_backtest(site, tmp_path):
         pass
