@@ -132,6 +132,35 @@ def test_a_single_rule_counts_the_first_batch_once_after_a_failover_with_mqtt_3(
         expect_once(site, "a", [[tank, 1] for tank in range(ROWS)])
 
 
+def test_a_brief_outage_resets_the_failures_of_a_load(tmp_path):
+    """An attempt starts at a poll, so the outage that follows it usually ends before the next poll."""
+
+    def cut(is_loader):
+        def links():
+            return {link for link in list(proxy.links) if link.client_id and bool(link.retained) == is_loader}
+
+        before = wait_until(links, what="the connection")
+        for link in before:
+            proxy.loop.call_soon_threadsafe(link.close)
+        wait_until(lambda: ids(links() - before) & ids(before), what="a reconnect", every=0.005)
+
+    def ids(links):
+        return {link.client_id for link in links}
+
+    with paced_site(tmp_path) as (site, proxy):
+        site.deploy(a=counter("a"), b=counter("b"))
+        # Three failures of the loader are reported, unless the pipelines' own connections also fail between them.
+        cut(is_loader=True)
+        cut(is_loader=False)
+        cut(is_loader=True)
+        cut(is_loader=True)
+        proxy.send_retained()
+        expect_once(site, "ab", [[tank, 1] for tank in range(ROWS)])
+        site.send("limit/0", "invalid")  # A loss would be reported no later than this input.
+        wait_until(lambda: "inputs_rejected" in str(site.placement("a")["conditions"]), what="a later report")
+        assert "inputs_lost" not in str(site.placement("a")["conditions"])
+
+
 def test_a_refresh_keeps_the_rows_that_have_not_arrived_yet(tmp_path):
     with paced_site(tmp_path, clean=True) as (site, proxy):
         proxy.rules = Rules()

@@ -121,15 +121,19 @@ struct fetch *fetch_open(const struct channel *channel, const struct text *filte
 
 void fetch_poll(struct fetch *fetch)
 {
-    /* The failures of a broker that is down do not count, so that inputs still wait for the first batch. */
-    fetch->is_interrupted |= channel_peer(fetch->channel) == NULL;
-    if (channel_peer(fetch->channel) == NULL) {
+    bool is_down = channel_peer(fetch->channel) == NULL;
+    uint64_t reconnects = is_down ? fetch->reconnects : channel_upstream(fetch->channel)->shared.reconnects;
+    /* The failures of a broker that is down do not count, so that inputs still wait for the first batch. An outage can
+     * also begin and end between two polls. */
+    if (is_down || reconnects != fetch->reconnects) {
+        fetch->reconnects = reconnects;
+        fetch->is_interrupted = true;
         fetch->failures = 0;
         fetch->retry_at_ms = 0;
-    } else if (fetch->loader == NULL && fetch->phase != FETCH_ENDED &&
-               uv_now(&fetch->runner->thread->loop) >= fetch->retry_at_ms) {
-        start_attempt(fetch);
     }
+    if (!is_down && fetch->loader == NULL && fetch->phase != FETCH_ENDED &&
+        uv_now(&fetch->runner->thread->loop) >= fetch->retry_at_ms)
+        start_attempt(fetch);
 }
 
 struct bytes_buffer fetch_take(struct fetch *fetch)

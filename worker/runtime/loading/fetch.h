@@ -14,6 +14,7 @@ struct fetch {
     uint64_t hash; /* Identifies the result of a query. */
     uint32_t failures;
     uint64_t retry_at_ms; /* Loop time. */
+    uint64_t reconnects; /* The upstream channel's reconnect count at the latest poll. */
     bool has_paused, is_too_large;
     bool is_interrupted; /* The channel was down during the current attempt. */
     char *error; /* Why messages are missing, or NULL. */

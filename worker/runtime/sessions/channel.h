@@ -85,11 +85,16 @@ struct channel_data {
     struct bytes_buffer waiting_acks; /* Inputs with unsettled outputs on other channels. See acks.c. */
 };
 
+/* Returns the channel that receives this channel's inputs from the broker. */
+static inline const struct channel *channel_upstream(const struct channel *channel)
+{
+    return channel->is_fed ? runner_source(channel->runner->feed->runner) : channel;
+}
+
 /* Returns the connection that supplies a loader's settings. NULL unless the channel is ready. */
 static inline const struct connection *channel_peer(const struct channel *channel)
 {
-    if (channel->data->phase != CHANNEL_READY) return NULL;
-    return (channel->is_fed ? runner_source(channel->runner->feed->runner) : channel)->data->connection;
+    return channel->data->phase == CHANNEL_READY ? channel_upstream(channel)->data->connection : NULL;
 }
 
 /* True if the channel's source does not mark the last of its stored messages. */
