@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "cli/client/colocation.h"
+#include "cli/client/history.h"
 #include "cli/monitor/inspect_view.h"
 #include "cli/ui/screen.h"
 #include "common/base/arena.h"
@@ -18,6 +19,9 @@
 #define CERTIFICATE_DAYS 14 /* Same threshold as the PerunCertificateExpires alert. */
 #define DISK_LOW_BYTES 250e6 /* Same threshold as the PerunDiskFull alert. */
 #define CLOCK_SKEW_MS 1000 /* Tolerated clock skew, after allowing for request latency. */
+#define CRASH_LOOP_LOSSES 5u /* This many losses of a worker within CRASH_LOOP_MS are a crash loop. */
+#define CRASH_LOOP_MS 1800000
+#define CRASH_LOOP_END_MS 300000 /* A crash loop ends after this time without a loss. */
 
 enum finding_kind {
 #define X(kind, name, level, alert, problem, impact, fix) FOUND_##kind,
@@ -271,6 +275,22 @@ static const char *loss_reason(const struct workers *workers, const char *id, co
     return reason;
 }
 
+/* Uses the history, because a worker usually restarts too fast for any check to see it down. */
+static bool is_in_crash_loop(const struct workers *workers, const char *id, int64_t wall_ms)
+{
+    uint32_t count = 0;
+    bool is_recent = false;
+    for (const struct json *loss = json_first(workers->losses); loss != NULL; loss = json_next(loss)) {
+        int64_t at_ms;
+        if (strcmp(json_text_or(json_get(loss, "subject"), "id", ""), id) != 0 || history_is_stop(loss) ||
+            clock_parse_time(text_of(json_text_or(loss, "at", "")), 0, &at_ms) != 0)
+            continue;
+        count += llabs(wall_ms - at_ms) < CRASH_LOOP_MS;
+        is_recent = llabs(wall_ms - at_ms) < CRASH_LOOP_END_MS;
+    }
+    return is_recent && count >= CRASH_LOOP_LOSSES;
+}
+
 /* True if the voters on other hosts are no majority. */
 static bool is_needed_for_quorum(const struct json *members, const char *host)
 {
@@ -317,7 +337,8 @@ static void check_worker(void *arg, const struct json *w)
     if (is_lost)
         add_finding(d, FOUND_WORKER_LOST, id, loss_reason(workers, id, json_text_or(w, "status_reason", NULL)));
     if (strcmp(status, "draining") == 0) add_finding(d, FOUND_WORKER_DRAINING, id, NULL);
-    if (json_bool_or(w, "flapping", false)) add_finding(d, FOUND_WORKER_FLAPPING, id, NULL);
+    bool is_crashing = d->is_monitoring && is_in_crash_loop(workers, id, (int64_t)clock_wall_ms());
+    if (is_crashing || json_bool_or(w, "flapping", false)) add_finding(d, FOUND_WORKER_FLAPPING, id, NULL);
     OWNED(text_builder) name = {0};
     text_append_format(&name, "worker %s", id);
     if (is_lost) map_put_cstr(&d->unexamined, name.data, d);

@@ -40,8 +40,8 @@ struct doctor {
  * run. The caller frees *out in either case. */
 int doctor_examine(struct doctor *out, struct client *client);
 /* Like doctor_examine, for repeated checks. It prints nothing, and skips pauses, blind keys, topics and brokers.
- * A check that cannot run becomes a critical finding. Returns false if findings may be missing or out of date, apart
- * from those of the unexamined nodes. */
+ * It also reports a worker that keeps restarting between checks. A check that cannot run becomes a critical finding.
+ * Returns false if findings may be missing or out of date, apart from those of the unexamined nodes. */
 bool doctor_monitor(struct doctor *out, struct client *client);
 /* Returns the object with the group and the pipeline in which a health condition is acknowledged. */
 const struct json *doctor_owner_of(const struct finding *finding);

@@ -29,7 +29,7 @@ def switch(cluster, version):
 
 
 def check_state(site):
-    """Repeats all earlier events, and sends one more. Only that one has a result, and it finds its row."""
+    """Repeats all earlier events, and sends one more. Only the new event has a result, and it finds its row."""
     numbers = range(len(site.results["a"]) + 1)
     site.send("in", *({"n": n, "id": 1} for n in numbers))
     site.expect("a", [[n, 7] for n in numbers])

@@ -9,6 +9,7 @@ import socket
 import ssl
 import subprocess
 import threading
+import time
 
 import pytest
 
@@ -123,6 +124,31 @@ def test_a_broker_outage_gives_one_message_and_one_recovery(tmp_path, broker, re
         "the URL of --notify works again",
     ]
     assert not any(TOKEN in line for line in site.lines)
+
+
+def test_a_worker_that_keeps_crashing_between_checks_gives_a_message(tmp_path, broker, receiver):
+    def count_events(kind):
+        return len(site.api.get(f"events?kind={kind}").json["events"])
+
+    def restart(how):
+        time.sleep(5)  # The coordinator itself reports a worker that fails within WORKER_STABLE_MS.
+        count = count_events("worker_lost")
+        os.kill(site.pid, signal.SIGSTOP)  # The restart must not overtake the coordinator's record of the loss.
+        os.kill(site.worker_pid, how)
+        wait_until(lambda: count_events("worker_lost") > count, 60, "the loss")
+        os.kill(site.pid, signal.SIGCONT)
+        wait_until(lambda: count_events("worker_recovered") > count, 60, "the restart")
+        wait_conditions(site.api, set())
+
+    # A worker with state stays registered when it shuts down gracefully.
+    (tmp_path / "site/c.vpl").write_text('stream C = In.from(plant, topic: "c").distinct(id).to(plant, topic: "out/c")')
+    with RunProcess(tmp_path, "site", env=receiver.fast_env()) as site:
+        for how in [signal.SIGINT] + [signal.SIGKILL] * 4:
+            restart(how)
+        receiver.wait_heartbeats(8)
+        assert receiver.messages() == []
+        restart(signal.SIGKILL)
+        assert "worker keeps disconnecting" in receiver.next_message()
 
 
 def test_a_site_with_keys_and_tls_is_checked_quietly_and_by_a_viewer(tmp_path, broker, receiver):
