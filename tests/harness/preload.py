@@ -120,6 +120,11 @@ def no_netlink():
     return {"LD_PRELOAD": _build_library("no_netlink.c")}
 
 
+def hung_child():
+    """Returns an environment in which every child that a worker forks for a snapshot hangs."""
+    return {"LD_PRELOAD": _build_library("hung_child.c")}
+
+
 def faulty_sin():
     """Returns an environment in which sin(1) crashes, sin(2) aborts and sin(3) hangs."""
     return {"LD_PRELOAD": _build_library("faulty_sin.c")}

@@ -9,8 +9,8 @@
 struct fork_snapshot;
 struct fork_snapshot_events {
     void *self;
-    /* Receives the snapshot as of fork_snapshot_begin, or NULL on failure. The callback may take ownership of the
-     * buffer. */
+    /* Receives the snapshot as of fork_snapshot_begin, or NULL if the child failed or timed out. The callback may take
+     * ownership of the buffer. */
     void (*done)(void *self, struct bytes_buffer *bytes);
     /* Stores the snapshot before `done` is called. Runs on the thread pool. `store` and `drop` may both be NULL. */
     void (*store)(void *target, struct bytes bytes);

@@ -451,6 +451,7 @@ static void on_snapshot_done(void *self, struct bytes_buffer *bytes)
     primary_replicate_hash(p->replication); /* The hash must not span an inline snapshot. */
     p->snapshot = NULL;
     if (bytes == NULL) {
+        log_standby_event(p, EVENT_STANDBY_WAITING, "the child process that writes the snapshot failed or timed out");
         if (send_program(p)) send_inline_snapshot(p); /* An edit may have followed the fork. */
         return;
     }

@@ -16,8 +16,9 @@ import pytest
 
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source, new_client
-from tests.harness.preload import PowerCut, slow_disk
+from tests.harness.preload import PowerCut, hung_child, slow_disk
 from tests.harness.process import free_port, wait_until
+from tests.harness.site import Site, rule
 from tests.harness.stateful import (
     LONG,
     PROGRAM,
@@ -538,3 +539,21 @@ def test_journal_compaction_keeps_outputs_that_wait_for_the_standby(tmp_path):
             {"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(LARGE + 5)
         ]
         assert cluster.events_of("state_lost") == []
+
+
+def test_a_standby_syncs_although_the_child_that_writes_its_snapshot_hangs():
+    """Takes 35 s, because the worker first waits for the child."""
+    with Cluster(coordinators=1, workers=2) as cluster, Site(cluster) as site:
+        cluster.env = hung_child()
+        site.restart_workers()
+        cluster.add_mqtt_connector()
+        site.deploy(a=rule("a", operators=".distinct(id)"))
+        for first in (0, 800):  # Only a state of more than 1 MiB is written by a child.
+            site.send("in/x", *({"seq": seq, "id": f"{seq:0>900}"} for seq in range(first, first + 800)))
+            site.check("a")
+        site.fail_over()
+        wait_until(lambda: site.placement("a")["standby"]["in_sync"], 90, "the new standby")
+        cluster.worker(site.placement("a")["worker_id"]).process.wait_line("snapshot failed or timed out")
+        site.fail_over()
+        site.publish(1, id="last")
+        site.check("a")
