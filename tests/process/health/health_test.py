@@ -515,6 +515,10 @@ def keys_in_two_spellings(rule):
     """Each key reaches the replicas in both spellings, so the single instance that follows them gets some keys twice."""
     source = FROM + ".partition_by(k).aggregate(n: count())" + TO
     rule.deploy(source, replicas=2, partition_key="k")
+    wait_until(
+        lambda: all(p["status"] == "Running" for p in rule.cluster.placements_of(rule.name).values()),
+        what="both replicas to subscribe",
+    )
     rule.publish([{"k": spell(k)} for k in range(20) for spell in (int, str)])
     rule.deploy(source, query="&allow_duplicates=true")
     rule.expect("keys_collided", "S (line 2)")
