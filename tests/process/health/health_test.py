@@ -305,7 +305,7 @@ def misspelled(rule):
 def renamed_field(rule):
     rule.deploy(FROM + ".where(level < 20)" + TO)
     rule.publish(*[{"level": 50}] * 200, "{")
-    rule.expect("inputs_rejected")  # A health check has seen the inputs.
+    rule.wait(lambda p: "inputs_rejected" in str(p["conditions"]), "a health check to see the inputs")
     cause = "stream S reads `level`, but the events have `Level`"
     rule.expect("field_mismatch", cause, meanwhile=lambda: rule.publish({"Level": 50}), timeout_s=180)
     rule.publish({"level": 50})
@@ -324,7 +324,10 @@ def renamed_during_a_crash(rule):
     worker.process.wait_line("field_history_failed")
     rule.deploy(f"{FROM}.alarm(when: level < 20){TO}")
     assert file.with_suffix(".unreadable").read_bytes() == b"damaged"
-    wait_until(lambda: rule.publish(*[{"level": 50}] * 64) or file.exists(), 60, "the field history", every=0.5)
+    # The worker writes the file when the field appears, and again when it has become steady.
+    rule.publish({"level": 50})
+    first = wait_until(file.read_bytes, 60, "the field history", every=0.5)
+    wait_until(lambda: rule.publish(*[{"level": 50}] * 64) or file.read_bytes() != first, 60, "its update", every=0.5)
     worker.kill()
     worker.start()
     rule.deploy(f"{FROM}.alarm(when: level < 30){TO}")
