@@ -64,7 +64,8 @@ class Rule(contextlib.ExitStack):
 
     def add_worker(self, name, env):
         self.cluster.env = env
-        worker = Worker(self.cluster, name, self.cluster.coordinators[0], PATIENT)
+        flags = ["--ping-misses", "1000"]  # The worker stays connected when its clock skips a minute.
+        worker = Worker(self.cluster, name, self.cluster.coordinators[0], flags)
         self.cluster.workers.append(worker.start())
         wait_until(lambda: worker.api.get("/readyz").status == 200, 60, "the worker")
 

@@ -130,6 +130,9 @@ def test_a_worker_that_keeps_crashing_between_checks_gives_a_message(tmp_path, b
     def count_events(kind):
         return len(site.api.get(f"events?kind={kind}").json["events"])
 
+    def is_running():
+        return {p["status"] for p in site.api.get("pipeline-groups/site").json["placements"]} == {"Running"}
+
     def restart(how):
         time.sleep(5)  # The coordinator itself reports a worker that fails within WORKER_STABLE_MS.
         count = count_events("worker_lost")
@@ -138,6 +141,7 @@ def test_a_worker_that_keeps_crashing_between_checks_gives_a_message(tmp_path, b
         wait_until(lambda: count_events("worker_lost") > count, 60, "the loss")
         os.kill(site.pid, signal.SIGCONT)
         wait_until(lambda: count_events("worker_recovered") > count, 60, "the restart")
+        wait_until(is_running, 60, "the rules to run")
         wait_conditions(site.api, set())
 
     # A worker with state stays registered when it shuts down gracefully.
