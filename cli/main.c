@@ -9,9 +9,9 @@
 #include "cli/core/yaml.h"
 #include "common/base/mem.h"
 #include "common/base/nearest.h"
-#include "common/base/own_secrets.h"
 #include "common/base/version.h"
 #include "common/json/value.h"
+#include "common/net/own_secrets.h"
 
 struct command_row {
     const char *name;

@@ -39,8 +39,6 @@ uint32_t coordinator_stored_members(const char *data_dir);
 bool coordinator_is_awaited(const char *raft_bind, struct text_builder *caller);
 /* Checks the key file and the TLS files in `options`. On error, appends the reason to `why`. */
 MUST_CHECK int coordinator_check_credentials(const struct coordinator_options *options, struct text_builder *why);
-/* Adds an API key file and its admin keys to own_secrets.h. `path` may be NULL. */
-void coordinator_protect_key_file(const char *path);
 /* Checks a connector's definition as the API does, without a cluster. On error, sets *why. */
 MUST_CHECK int coordinator_check_connector(const struct json *definition, struct text_builder *why);
 /* Runs a coordinator until a signal stops it. Returns the exit status, which is 0 after a graceful shutdown, 1 if

@@ -4,7 +4,6 @@
 #include "common/base/file.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "common/base/own_secrets.h"
 #include "common/base/url.h"
 #include "common/net/site_policy.h"
 #include "coordinator/control/state/connector_spec.h"
@@ -234,17 +233,6 @@ int coordinator_check_credentials(const struct coordinator_options *options, str
     if (rc != 0) text_append_format(why, "cannot use certificate %s, its key or its CA", options->tls_cert);
     tls_context_close(context);
     return rc;
-}
-
-/* An admin key can also be in a file of its own, or in an earlier version of the key file. */
-void coordinator_protect_key_file(const char *path)
-{
-    OWNED(auth_keys) keys = {0};
-    OWNED(text_builder) ignored = {0};
-    own_secrets_add_file(path);
-    if (path == NULL || read_key_file(path, &(uint64_t){0}, &keys, &ignored) != 0) return;
-    for (size_t i = 0; i < keys.count; i++)
-        if (keys.items[i].role == API_ROLE_ADMIN) own_secrets_add_key(keys.items[i].key);
 }
 
 char *node_config_url(const struct coordinator_options *options, unsigned port)

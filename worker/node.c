@@ -14,10 +14,10 @@
 #include "common/base/file.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "common/base/own_secrets.h"
 #include "common/base/service.h"
 #include "common/base/url.h"
 #include "common/base/version.h"
+#include "common/net/own_secrets.h"
 #include "worker/buffer/state_dir.h"
 #include "worker/node_internal.h"
 

@@ -14,11 +14,11 @@
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "common/base/own_secrets.h"
 #include "common/base/service.h"
 #include "common/model/state_budget.h"
 #include "common/base/url.h"
 #include "common/net/api.h"
+#include "common/net/own_secrets.h"
 #include "common/net/tls.h"
 #include "coordinator/node.h"
 
@@ -324,7 +324,7 @@ static void guard_files(struct site *site)
 static void add_own_secrets(const struct site *site)
 {
     own_secrets_add_key(site->options->api_key);
-    coordinator_protect_key_file(site->options->api_keys);
+    own_secrets_add_file(site->options->api_keys);
     own_secrets_add_file(site->options->site_key_file);
     own_secrets_add_key("-----BEGIN " JOIN_FILE_LABEL); /* Matches the join files of all machines. */
     for (enum machine_file file = 0; file < MACHINE_FILES; file++)

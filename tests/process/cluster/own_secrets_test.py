@@ -63,9 +63,14 @@ def test_a_site_refuses_its_files_under_any_name(tmp_path, broker):
         check_files(api, broker, "config.yaml", "created-later", "keys.json~", "admin-key")
         error = try_connector(api, broker, tls="true", ca_file="file:keys.json")["error"]
         assert REASON in error and "ca_file" in error
-        (tmp_path / "new").write_text(json.dumps({"keys": [{"key": KEY, "role": "admin", "name": "new"}]}))
+        added = [{"key": "second", "role": "admin"}, {"key": "third", "role": "worker", "workers": "*"}]
+        added.append({"key": f"{KEY}123", "role": "viewer"})  # An operator gains nothing from this key.
+        (tmp_path / "new").write_text(json.dumps({"keys": [{"key": KEY, "role": "admin", "name": "new"}, *added]}))
         (tmp_path / "new").rename(keys)
-        check_files(api, broker, "keys.json", "link")
+        for entry in added[:2]:
+            (tmp_path / entry["key"]).write_text(entry["key"])
+        (tmp_path / "keys.json~").write_text(json.dumps({"keys": added}))
+        check_files(api, broker, "keys.json", "link", "second", "third", "keys.json~")
 
 
 def test_a_grown_site_refuses_its_identity_and_its_join_files(tmp_path, broker):

@@ -10,7 +10,7 @@
 #include "common/base/file.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
-#include "common/base/own_secrets.h"
+#include "common/net/own_secrets.h"
 
 #define OWN_SECRET "it contains perun's own keys or settings; give the connector a secret of its own"
 
