@@ -200,6 +200,8 @@ static void observe(struct notices *notices, const struct doctor *d, const struc
         doctor_append_fix(&fix, d, finding);
     omit_last_resort(&cause);
     omit_last_resort(&fix);
+    /* The counted causes of a condition can be present together, such as late events and a loss at a limit. */
+    if (json_bool_or(finding->condition, "acknowledgeable", false)) observation.kind = finding->text.problem;
     /* A rule has one daily limit for both kinds of invalid inputs, and for all of its replicas. */
     bool is_per_rule = observation.class == NOTICE_INVALID_INPUTS;
     if (is_per_rule) observation.kind = "";

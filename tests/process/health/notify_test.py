@@ -250,12 +250,12 @@ def test_invalid_inputs_are_sent_once_per_rule_and_hide_no_other_cause(tmp_path,
             perun(None, "acknowledge", "g", "--server", cluster.peer_urls[0])
             receiver.wait_heartbeats(7)
             assert [message.count("g/p: ") for message in receiver.messages()] == [1]
-            payloads.append('{"v":' * 70 + "1" + "}" * 70)
+            payloads += ['{"v": 1, "ts": 1700000000}'] * 100
+            wait_message("Warning: g/p: events arrived after the watermark")
+            payloads.append('{"v":' * 70 + "1" + "}" * 70)  # This is another cause of the same condition.
             wait_message("Cause: too_deep")
             payloads.clear()
             wait_message("Resolved: g/p: pipeline rejected inputs")
-            payloads += ['{"v": 1, "ts": 1700000000}'] * 100
-            wait_message("Warning: g/p: events arrived after the watermark")
 
 
 def test_the_absence_rule_of_the_guide_reports_a_site_that_never_had_an_input(tmp_path, broker):

@@ -222,7 +222,7 @@ static const char *fix_for(enum request_outcome outcome)
     if (outcome == REQUEST_REFUSED) return "correct the connector's URL or credentials";
     if (outcome == REQUEST_FORBIDDEN) return "correct the connector's credentials, or the recipient's permissions";
     if (outcome == REQUEST_THROTTLED) return "send fewer requests with `batch` or `.throttle`, or raise the rate limit";
-    return "repair the server; if one event causes the error, add the status to `reject_status`";
+    return "repair the server; only if one event causes the error, add the status to `reject_status`";
 }
 
 static void on_failed(struct http_sink *sink, struct sink_request *request, struct request_result result,
