@@ -133,7 +133,8 @@ def test_a_release_processes_the_backlog_after_a_restart_of_all_workers(scene):
     scene.publish_until(150)
     scene.crash_twice(lambda: scene.publish(scene.event(x=1)))
     scene.publish_until(COUNT)
-    wait_until(lambda: any(b["records"] > COUNT - 150 for b in scene.placement().get("backlogs", [])), what="a backlog")
+    queued = COUNT - 150  # The backlog can also have earlier inputs, if the crash interrupted their batch.
+    wait_until(lambda: any(b["records"] >= queued for b in scene.placement().get("backlogs", [])), what="a backlog")
     epoch, cluster.env = scene.placement()["epoch"], None
     for worker in cluster.workers:
         worker.kill()
