@@ -60,7 +60,10 @@ void history_append_moved(struct text_builder *out, const struct json *migration
 bool history_is_stop(const struct json *event)
 {
     struct text why = text_of(json_text_or(event, "why", ""));
-    return text_is(why, "stopped gracefully") || (text_is(why, "stopped by the worker") && !is_migration(event));
+    /* The second reason applies if the end of the worker is committed before its last report. */
+    bool is_pipeline_stop = text_is(why, "stopped by the worker") ||
+                            text_is(why, "its worker was stopped and no other worker is available");
+    return text_is(why, "stopped gracefully") || (is_pipeline_stop && !is_migration(event));
 }
 
 bool history_is_shown(const struct json *event, bool is_brief)
