@@ -129,10 +129,13 @@ class Session:
 
 
 def client_handshake(client_id, topic_filter):
-    """Returns the packets that resume a persistent session and subscribe at QoS 2."""
+    """Returns the packets that resume a persistent session and subscribe at QoS 1.
+
+    QoS 1 adds no duplicates if the client acknowledges every delivered message before it disconnects. At QoS 2,
+    Mosquitto 2.0 searches all unfinished handshakes for each PUBREC, so a backlog takes quadratic time to drain."""
     properties = struct.pack(">BBIBH", 8, SESSION_EXPIRY, 86400, RECEIVE_MAXIMUM, 65535)
     connect = packet(CONNECT, string("MQTT") + b"\5\0\0\0" + properties + string(client_id))
-    return connect + packet(SUBSCRIBE, b"\xff\xff\0" + string(topic_filter) + b"\2", QOS_1)
+    return connect + packet(SUBSCRIBE, b"\xff\xff\0" + string(topic_filter) + b"\1", QOS_1)
 
 
 class BrokerSession(Session):

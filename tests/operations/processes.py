@@ -76,9 +76,8 @@ class ProcessCluster(contextlib.ExitStack):
         self.servers[server].publish(topic, payload, *options)
 
     def is_test_behind(self):
-        """True while inputs or QoS 2 results wait in the test's own MQTT connections, which all pipelines share."""
-        sessions = [server.session for server in self.servers.values() if isinstance(server, MqttServer)]
-        return any(len(session.queue) + len(session.unreleased) > 1000 for session in sessions)
+        """True while inputs wait in the test's own MQTT connection, which all pipelines share."""
+        return len(self.broker.session.queue) > 1000
 
     def api(self, node):
         return self.nodes[node].api

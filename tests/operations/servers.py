@@ -64,8 +64,7 @@ class MqttServer(contextlib.ExitStack):
         self.broker.process.terminate()
 
     def _disconnect(self):
-        """Returns when the broker has read every PUBCOMP. After a restart, Mosquitto 2.0 would otherwise publish
-        completed QoS 2 messages again if more than max_inflight_messages were in flight to this subscriber."""
+        """Returns when the broker has read every PUBACK, so that it redelivers only the results that were not read."""
         self.socket.sendall(self.session.take_output() + mqtt.packet(mqtt.DISCONNECT))
         self.socket.settimeout(60)
         while self.socket.recv(1 << 20):
