@@ -60,7 +60,8 @@ void history_append_moved(struct text_builder *out, const struct json *migration
 bool history_is_stop(const struct json *event)
 {
     struct text why = text_of(json_text_or(event, "why", ""));
-    /* The second reason applies if the end of the worker is committed before its last report. */
+    /* The second reason applies if the end of the worker is committed before its last report. The coordinator
+     * builds it in fail_waiting() and append_stop_reason(). */
     bool is_pipeline_stop = text_is(why, "stopped by the worker") ||
                             text_is(why, "its worker was stopped and no other worker is available");
     return text_is(why, "stopped gracefully") || (is_pipeline_stop && !is_migration(event));
