@@ -90,6 +90,8 @@ static void print_limits(const struct simulation *s)
                 "dropped because only a JSON object can be marked as incomplete");
     print_limit("watermark_forced", c->watermark_forced,
                 "events waiting for the watermark filled the state budget, so the watermark was moved forward");
+    print_limit("events_released_late", c->events_released_late,
+                "events were late when an operator such as .delay released them; move .unnest before that operator");
     print_limit("events_reduced", c->events_reduced,
                 "large events were stored with only the fields that the program names");
     print_limit("timer_periods_skipped", c->timer_periods_skipped,

@@ -567,7 +567,7 @@ static void check_sources(struct doctor *d)
     if (client_each(d->client, "/connectors?brokers=true", "connectors", on_connector, &all) != EXIT_OK)
         map_put_cstr(&d->skipped, "connectors", d);
     for (size_t i = 0; i < all.count; i++) {
-        if (all.items[i].syntax == NULL || all.items[i].syntax->covers == NULL) continue;
+        if (all.items[i].syntax == NULL) continue;
         if (could_share(&all.items[i])) check_same_topics(d, &all, &all.items[i]);
         if (all.items[i].shards != NULL && !all.items[i].is_log) check_shard_coverage(d, &all.items[i]);
     }

@@ -3,8 +3,9 @@
  *
  * - A finding is confirmed once it has been present for a minute in total. The total is reset after five minutes
  *   without the finding.
- * - A finding ends after 30 s without an observation. If it returns before its total is reset, it is flapping. The end
- *   of a flapping fault is sent only after five minutes.
+ * - A finding ends after 30 s without an observation. If it returns before its total is reset, it is flapping.
+ * - A flapping fault that has been sent is damped: its end is sent only after 30 minutes. If it lasts five minutes
+ *   without a break, it is sent once more, as continuous. Damping delays neither heartbeats nor other findings.
  * - A message also lists the findings that are not confirmed yet, so that one fault causes one message.
  * - The end of a finding waits up to five minutes for the end of those that began with it or later, so that one
  *   recovery causes one message.

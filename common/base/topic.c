@@ -110,6 +110,22 @@ void topic_append_level(struct text_builder *out, struct text value)
     text_append(out, value.length == 0 ? TEXT("_") : text_slice(value.data + copied, value.length - copied));
 }
 
+void topic_append_escaped(struct text_builder *out, struct text topic)
+{
+    if (LIKELY(text_is_utf8(topic))) {
+        text_append(out, topic);
+        return;
+    }
+    for (const char *at = topic.data, *end = at + topic.length; at < end;) {
+        uint32_t length = utf8_length(at, end);
+        if (length == 0)
+            text_append_format(out, "%%%02X", (unsigned char)*at);
+        else
+            text_append(out, text_slice(at, length));
+        at += length == 0 ? 1 : length;
+    }
+}
+
 bool topic_is_valid(struct text topic)
 {
     return is_valid_string(topic, false);

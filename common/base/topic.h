@@ -25,3 +25,6 @@ bool topic_is_trace_filter(struct text filter);
     "level between slashes, and # must come last"
 /* Appends `value` as part of one topic level. An empty value and each character that is invalid there become `_`. */
 void topic_append_level(struct text_builder *out, struct text value);
+/* Appends a received topic as rules see it. NATS and some MQTT brokers allow any bytes. Each byte that is not valid
+ * UTF-8 becomes %XX, so that devices stay distinct. */
+void topic_append_escaped(struct text_builder *out, struct text topic);

@@ -13,6 +13,12 @@ static inline int hex_value(char digit) /* Returns the value of a hexadecimal di
     return -1;
 }
 
+/* Converts 2 * length hexadecimal digits to `length` bytes. Other characters give arbitrary bytes. */
+static inline void hex_decode(char *out, const char *digits, size_t length)
+{
+    for (size_t i = 0; i < length; i++) out[i] = (char)(hex_value(digits[2 * i]) * 16 + hex_value(digits[2 * i + 1]));
+}
+
 /* Returns the length in bytes of the character at `at`, or 0 if it is malformed (Unicode 15, table 3-7). Requires at <
  * end. */
 static inline uint32_t utf8_length(const char *at, const char *end)

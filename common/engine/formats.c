@@ -4,6 +4,7 @@
 #include "common/engine/formats.h"
 
 #include "common/base/mem.h"
+#include "common/base/topic.h"
 #include "common/engine/shared_input.h"
 
 #define BYTES_PER_STEP 4u /* Decoding counts as evaluation, so that a pipeline yields after expensive messages. */
@@ -121,6 +122,9 @@ void formats_decode(struct pipeline *p, uint32_t index, struct text payload, boo
 bool pipeline_resolve_payload(struct pipeline *p, uint32_t route, struct text topic, struct bytes payload,
                               struct bytes_buffer *out)
 {
+    OWNED(text_builder) escaped = {0};
+    topic_append_escaped(&escaped, topic);
+    topic = text_builder_view(&escaped);
     for (const struct source *source = p->routes.sources; source < p->routes.sources + p->routes.sources_count;
          source++) {
         struct format *format = &p->formats.items[source->declared_format];

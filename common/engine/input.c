@@ -45,6 +45,12 @@ static inline void begin_input(struct pipeline *p, uint64_t now_ms, struct pipel
     p->outcome.outputs = 0;
     p->outcome.dropped = 0;
     p->outcome.is_buffered = false;
+    p->outcome.rejection.cause = NULL;
+    p->input.original.payload = (struct text){0};
+    if (p->event_time != NULL) {
+        event_time_settle_timers(p);
+        p->event_time->is_unsettled = false; /* A timer can set this flag, and a snapshot does not contain it. */
+    }
     p->counters.last_event_ms = (uint64_t)*wall_ms;
     *result = (struct pipeline_result){.outcome = PIPELINE_UNROUTED};
 }
@@ -52,12 +58,10 @@ static inline void begin_input(struct pipeline *p, uint64_t now_ms, struct pipel
 /* Other streams may have used the input, so it can have outputs. */
 __attribute__((noinline)) static void reject_at_limit(struct pipeline *p, struct pipeline_result *result)
 {
-    if (result->outcome != PIPELINE_REJECTED) {
-        input_reject(p, PIPELINE_REJECTED_LIMIT, p->input.original.payload, result);
-        p->vm.work.fault = p->outcome.rejection;
-        result->cause = reason_format_failure(p, true);
-    }
-    p->outcome.rejection.cause = NULL;
+    if (result->outcome == PIPELINE_REJECTED) return;
+    input_reject(p, PIPELINE_REJECTED_LIMIT, p->input.original.payload, result);
+    p->vm.work.fault = p->outcome.rejection;
+    result->cause = reason_format_failure(p, true);
 }
 
 /* Starts the tests of the alarms whose row the input has changed. The next advance of the clock runs any that remain.

@@ -330,6 +330,9 @@ bool pipeline_has_state(const struct pipeline *pipeline);
 /* Appends a snapshot of the operator state and the clock, followed by a checksum. Identical histories produce identical
  * bytes. */
 void pipeline_write_state(const struct pipeline *pipeline, struct bytes_buffer *out);
+/* Appends the state that can affect results, for comparing a pipeline with its restored copy. It omits the clocks of a
+ * program without stateful operators, because a snapshot does not restore all of them. */
+void pipeline_write_effective_state(const struct pipeline *pipeline, struct bytes_buffer *out);
 /* Restores a snapshot into a new pipeline. An operator's state is discarded if its identity or the partitioning across
  * replicas has changed. The reason and the affected streams are appended to `reset_reason`. On ERR_CORRUPT, the
  * pipeline is left without state. */
@@ -409,6 +412,9 @@ struct pipeline_counters {
     };
     uint64_t events_buffered; /* Inputs that passed without producing an immediate output. */
     uint64_t events_late; /* Inputs that were late for at least one operator. */
+    /* The part of events_late that timers released after their input had ended. One advance of the clock counts once.
+     */
+    uint64_t events_released_late;
     uint64_t last_late_by_ms; /* How far the most recent late event was behind the watermark. */
     uint64_t events_for_other_replicas; /* Events filtered because they belong to another replica. */
     uint64_t watermark_forced; /* Times that the watermark was moved forward to stay within the state budget. */

@@ -11,6 +11,7 @@
 #include "common/engine/key_merge.h"
 #include "common/engine/operators/alarm.h"
 #include "common/engine/operators/tables.h"
+#include "common/engine/release_0_5_0.h"
 #include "common/engine/time/expiry.h"
 #include "common/engine/time/ordering.h"
 #include "common/engine/time/partitions.h"
@@ -180,6 +181,16 @@ void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
     write_state(p, true, out);
 }
 
+void pipeline_write_effective_state(const struct pipeline *p, struct bytes_buffer *out)
+{
+    if (p->stages.stateful_count > 0) {
+        write_state(p, true, out);
+    } else {
+        write_decoders(p, out);
+        write_point_clock(&p->output.encoding.clock, out);
+    }
+}
+
 /* ---- Validating and restoring snapshots ---- */
 #define DUE_MS_MAX (CLOCK_MS_MAX + 2 * (LIMIT_VPL_DURATION_MS_MAX + 1))
 
@@ -203,12 +214,13 @@ static bool is_due_time_valid(const struct pipeline *p, const struct stage *stag
                           : clock_earlier(p->scheduler.clock_ms, stage_timers_paused_ms(stage))) &&
            due_ms <= DUE_MS_MAX;
 }
-static bool is_stage_valid(struct pipeline *p, const struct stage *stage)
+static bool repair_and_validate(struct pipeline *p, struct stage *stage)
 {
     bool is_valid = true;
     for (uint32_t i = 0; is_valid && i < stage->store.cells_used; i++) {
         struct cell *cell = stage->store.cells[i];
         if (cell == NULL) continue; /* The conversion has removed the cell. */
+        release_0_5_0_repair(p, stage, cell);
         is_valid =
             is_due_time_valid(p, stage, cell->due_ms) &&
             (stage->class->validate == NULL ? state_has_values(stage, cell) : stage->class->validate(p, stage, cell));
@@ -221,7 +233,7 @@ static int read_store(struct pipeline *p, struct stage *stage, int64_t paused_ms
 {
     if (!wall_clock_restore_pause(p, stage, paused_ms)) return ERR_CORRUPT;
     int rc = stage->store.count > 0 ? ERR_CORRUPT : conversion_read(p, stage, &content);
-    return rc == 0 && (content.length > 0 || !is_stage_valid(p, stage)) ? ERR_CORRUPT : rc;
+    return rc == 0 && (content.length > 0 || !repair_and_validate(p, stage)) ? ERR_CORRUPT : rc;
 }
 
 /* Imports a share of one section. The whole section is first loaded into a temporary store so that it gets the usual

@@ -10,7 +10,7 @@ void commit_group_add_input(struct commit_group *group, struct source_window *wi
     if (window == NULL) return;
     group->acks++;
     bool is_limited = now_ms < group->limited_until_ms;
-    /* Measure the peak again after each period. Mosquitto exceeds its window when it resumes a session. */
+    /* Measure the peak again after each period. Mosquitto exceeds its window during a backlog. */
     if (!is_limited && window->peak_since_ms < group->limited_until_ms) {
         window->peak = 0;
         window->peak_since_ms = now_ms;

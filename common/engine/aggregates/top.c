@@ -3,6 +3,7 @@
 
 #include "common/engine/value/operand.h"
 #include "common/engine/value/sort.h"
+#include "common/engine/value/value_limits.h"
 
 static enum value_order compare_ranks(struct value a, struct value b)
 {
@@ -44,7 +45,9 @@ void top_add(struct pool *pool, struct top *top, uint32_t n, struct work *work, 
     uint32_t at = value_rank(rank.kind) > 0 ? find_position(top, work, rank, false) : n;
     if (at == n) return;
     retained_set(pool, retained_list_insert(pool, &top->ranks, at, n), work, rank);
-    if (output != NULL) retained_set(pool, retained_list_insert(pool, &top->output, at, n), work, *output);
+    if (output != NULL)
+        retained_set(pool, retained_list_insert(pool, &top->output, at, n), work,
+                     value_within_depth(work, *output, VALUE_DEPTH_MAX - 1));
 }
 static void add_from(struct pool *pool, struct top *top, uint32_t n, struct work *work, const struct top *from,
                      uint32_t index, bool is_earlier)
@@ -117,6 +120,6 @@ struct value top_of_values(struct work *work, const struct value *ranks, const s
     if (ranked == 0) return value_null();
     sort_stable(all, all + count, ranked, sizeof *all, is_greater);
     for (; same < ranked && same < n && value_rank(all[same].rank.kind) == value_rank(all[0].rank.kind); same++)
-        items[same] = all[same].output;
+        items[same] = value_within_depth(work, all[same].output, VALUE_DEPTH_MAX - 1);
     return value_array(items, same);
 }

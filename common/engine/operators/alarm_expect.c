@@ -5,6 +5,7 @@
 #include "common/model/partition.h"
 #include "common/engine/operators/alarm.h"
 #include "common/engine/operators/row_versions.h"
+#include "common/engine/value/value_limits.h"
 
 /* ---- Keys ---- */
 /* True if the component comes from the topic or a header, so that it is always a string. */
@@ -95,6 +96,7 @@ static void retire_row(struct pipeline *p, struct stage *stage, const struct cel
     struct event_lookup_result found = {0};
     if (cell == NULL) return;
     lookup_read_row(p, &stage[-1], row, &found);
+    found.row = value_within_depth(&p->vm.work, found.row, VALUE_DEPTH_MAX - 1);
     retained_set(&stage->store.pool, &cell->head[ALARM_LAST_ROW], &p->vm.work,
                  value_array((struct value[]){found.row, value_bool(found.has_parts)}, 2));
     alarm_retire(p, stage, cell, now_ms);

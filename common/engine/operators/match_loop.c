@@ -184,7 +184,8 @@ static void append_entry(const struct match_loop *loop, struct loop_run run, con
     data->length = 0;
     for (uint32_t i = 0; loop->logs_arguments && i < loop->window.arguments_count; i++)
         value_write(work, loop->prepared[i], data);
-    if (loop->logs_events) value_write(work, event_as_part(work, event), data);
+    if (loop->logs_events)
+        value_write(work, value_within_depth(work, event_as_part(work, event), VALUE_DEPTH_MAX - 1), data);
     retained_buffer_append(&run.store->pool, &log[LOG_DATA], data->data, data->length);
     retained_buffer_append(&run.store->pool, &log[LOG_ENTRIES], &entry, sizeof entry);
 }

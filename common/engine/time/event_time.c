@@ -52,6 +52,7 @@ static void advance_to(struct pipeline *p, int64_t watermark_ms)
     if (UNLIKELY(target_ms == WATERMARK_NONE)) return;
     time->target_ms = clock_later(target_ms, p->scheduler.clock_ms);
     time->is_behind = !clock_advance(p, time->target_ms);
+    event_time_settle_timers(p);
 }
 
 void event_time_advance(struct pipeline *p)
@@ -221,13 +222,15 @@ void event_time_settle(struct pipeline *p, struct pipeline_result *result)
     /* Before the first watermark, advancing the clock would start the timer() sources in 1970. */
     bool has_started = time->target_ms != WATERMARK_NONE || p->scheduler.clock_ms > 0;
     while (has_started && !clock_advance(p, p->scheduler.clock_ms - time->is_behind)) continue;
+    if (p->input.original.payload.data == NULL) event_time_settle_timers(p); /* The input has reached no stream. */
     if (time->has_rejected_element) input_reject(p, time->reject_reason, p->input.original.payload, result);
     if (time->is_late) {
         result->is_late = true;
         p->counters.events_late++;
         input_set_dead_letter(p, p->input.original.payload, result);
     }
+    time->is_late = time->has_rejected_element = false;
     if (!result->has_more && !time->is_behind) event_time_advance(p);
     force_watermark(p);
-    time->is_unsettled = time->is_late = time->has_rejected_element = false;
+    time->is_unsettled = false;
 }

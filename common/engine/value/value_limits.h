@@ -23,6 +23,17 @@ static inline struct value value_depth_checked(struct work *work, struct value c
     if (UNLIKELY(value_is_null(container))) work_fault(work, "an array or map is nested too deeply");
     return container;
 }
+/* Returns `v` if it is nested at most `depth_max` deep, and otherwise null, which is counted as a mistyped value. A
+ * part (see value_is_part) loses only the fields that are too deep. The result can borrow from the work arena. */
+struct value value_within_depth(struct work *work, struct value v, uint32_t depth_max);
+/* Like value_map(), for the fields of an event. Applies value_within_depth() to each field, so that the others survive.
+ * Never returns null. If `has_time` is set, the event's time follows the `count` fields. */
+struct value value_map_of_fields(struct work *work, const struct value_member *fields, uint32_t count, bool has_time);
+/* True for an event within a match or a joined event, for the events of a repeated step, and for a table row. */
+static inline bool value_is_part(struct value v)
+{
+    return v.has_time || (v.kind == VALUE_ARRAY && !v.is_source && v.count > 0 && v.items[0].has_time);
+}
 /* Returns an array of values from operator state, and tops up the step budget so that expressions can process it. */
 static inline struct value value_array_of_state(struct work *work, const struct value *items, size_t count)
 {

@@ -1,6 +1,7 @@
 /* Creates arrays, maps and values from JSON. Containers in an input are parsed lazily, one level at a time, and the
  * result is cached. They are serialized from their original text. */
 #include "common/json/number.h"
+#include "common/engine/value/mistyped.h"
 #include "common/engine/value/value.h"
 #include "common/engine/value/value_limits.h"
 
@@ -25,6 +26,41 @@ struct value value_map(const struct value_member *members, size_t count)
     for (size_t i = 0; i < count; i++) depth = depth_with(depth, members[i].value);
     if (depth > VALUE_DEPTH_MAX) return value_null();
     return (struct value){.kind = VALUE_MAP, .depth = depth, .count = (uint32_t)count, .members = members};
+}
+
+/* Returns an empty map if the memory budget is exhausted. */
+static struct value fields_within_depth(struct work *work, const struct value_member *fields, uint32_t count,
+                                        bool has_time, uint32_t depth_max)
+{
+    struct value_member *kept = work_alloc_uncharged(work, (count + 1) * sizeof *kept);
+    if (kept == NULL) return value_map(NULL, 0);
+    for (uint32_t i = 0; i < count + has_time; i++)
+        kept[i] = (struct value_member){fields[i].key, value_within_depth(work, fields[i].value, depth_max - 1)};
+    struct value map = value_map(kept, count);
+    map.has_time = has_time;
+    return map;
+}
+
+struct value value_within_depth(struct work *work, struct value v, uint32_t depth_max)
+{
+    if (LIKELY(v.depth <= depth_max)) return v;
+    if (depth_max == 0 || !value_is_part(v)) {
+        mistyped_count(work, "a value is nested too deeply and was stored as null, so store it as a string");
+        return value_null();
+    }
+    if (v.kind == VALUE_MAP) return fields_within_depth(work, v.members, v.count, true, depth_max);
+    struct value *parts = work_alloc_uncharged(work, v.count * sizeof *parts);
+    if (parts == NULL) return value_null();
+    for (uint32_t i = 0; i < v.count; i++) parts[i] = value_within_depth(work, v.items[i], depth_max - 1);
+    return value_array(parts, v.count);
+}
+
+struct value value_map_of_fields(struct work *work, const struct value_member *fields, uint32_t count, bool has_time)
+{
+    struct value map = value_map(fields, count);
+    if (UNLIKELY(value_is_null(map))) return fields_within_depth(work, fields, count, has_time, VALUE_DEPTH_MAX);
+    map.has_time = has_time;
+    return map;
 }
 
 /* ---- Scalars ---- */

@@ -4,6 +4,7 @@
 #include "common/base/mem.h"
 #include "common/json/number.h"
 #include "common/engine/store/retained.h"
+#include "common/engine/value/value_limits.h"
 
 /* ---- Reading fields ---- */
 static struct value read_number(struct value v)
@@ -102,9 +103,7 @@ struct value event_as_part(struct work *work, const struct event *event)
         if (!is_hidden(event, fields[i].key))
             members[count++] = (struct value_member){.key = fields[i].key, .value = read_number(fields[i].value)};
     members[count] = (struct value_member){.key = TEXT("timestamp"), .value = value_timestamp(event->time_ms)};
-    struct value part = value_map(members, count);
-    part.has_time = true;
-    return part;
+    return value_map_of_fields(work, members, count, true);
 }
 
 /* Reads a path directly from the JSON text, which is cheaper than parsing a nested object for one field. The scanner

@@ -325,7 +325,8 @@ static void free_maps(struct checker *c)
     struct map *maps[] = {
         &c->connectors,        &c->events,         &c->types,          &c->functions,    &c->globals,
         &c->streams,           &c->patterns,       &c->stream_indexes, &c->event_shapes, &c->type_ids,
-        &c->types_with_source, &c->reported_types, &c->tables,         &c->lookups,      &c->field_names};
+        &c->types_with_source, &c->reported_types, &c->tables,         &c->lookups,      &c->field_names,
+        &c->expiring_tables};
     for (uint32_t i = 0; i < ARRAY_COUNT(maps); i++) map_free(maps[i]);
     for (struct event_shape *shape = c->shapes; shape != NULL; shape = shape->next) map_free(&shape->fields);
 }

@@ -104,6 +104,7 @@ struct chain_flow { /* What a stream does not inherit from its inputs. See check
     struct position key_at;
     const struct stream_decl *sequence; /* A sequence whose steps are still fields of the events, or NULL. */
     const struct op *window; /* A window without .aggregate whose events these can be, or NULL. */
+    bool has_running_aggregate; /* The events can be the results of an .aggregate without a window. */
 };
 
 struct stream_info { /* Describes the output of a checked stream. Indexed like ast.streams. */
@@ -188,6 +189,7 @@ struct checker {
     struct map patterns; /* name -> pattern_decl */
     struct map tables; /* name -> table_decl */
     struct map lookups; /* table name -> its first .lookup */
+    struct map expiring_tables; /* The set of table names that have a .lookup with `keep`. */
     struct map field_names; /* The set of names that the program gives to fields, steps and join sides. */
     LIST_OF(struct stream_decl *) order; /* The checked streams. Each follows the streams that it reads. */
     struct map stream_indexes; /* name -> index + 1 */
@@ -362,6 +364,8 @@ void check_interval(struct checker *c, struct op *op); /* Checks the interval of
 
 /* Warns about uses of an operator that are valid but probably unintended (W035). */
 void check_pitfalls(struct checker *c, struct stream_state *state, const struct op *op, bool has_prev);
+/* Like check_pitfalls(), for idioms of other languages. Defined in check_idioms.c. */
+void check_idioms(struct checker *c, const struct stream_state *state, const struct op *op);
 /* Returns the .lookup rows attached to the step's events, or NULL. */
 const struct part_list *check_lookup_rows(const struct checker *c, const struct step *step);
 void check_named_arguments(struct checker *c);

@@ -98,6 +98,7 @@ void check_take_keep(struct checker *c, struct op *op)
         return; /* In a stored program, `keep` stays the key. */
     }
     op->args.count = others;
+    if (op_is(op, OP_ID_LOOKUP) && op->keep_ms > 0) map_put(&c->expiring_tables, op->step.source.text, c);
 }
 
 /* ---- The table ---- */

@@ -24,12 +24,14 @@ void check_chain_begin(struct checker *c, struct stream_state *state)
         }
         if (chain->window == NULL) chain->window = input->window;
         if (chain->sequence == NULL) chain->sequence = input->sequence;
+        chain->has_running_aggregate |= input->has_running_aggregate;
     }
     if (stream->source == SOURCE_JOIN || stream->matches.count > 0) {
         bool is_correlated =
             stream->matches.count > 0 && !stream->states_key && stream->matches.items[0]->key.count > 0;
         if (!is_correlated) *chain = (struct chain_flow){.key = state->attributes, .key_at = stream->source_at};
         chain->window = NULL;
+        chain->has_running_aggregate = false;
         chain->sequence = stream->matches.count > 0 ? stream : NULL;
     }
     state->scope.sequence = chain->sequence;
@@ -46,6 +48,7 @@ void check_chain_op(struct checker *c, struct stream_state *state, const struct 
     if (op_is(op, OP_ID_PARTITION_BY)) chain->key_at = op->name.at;
     if (op_is(op, OP_ID_WINDOW)) chain->window = op;
     if (op_is(op, OP_ID_AGGREGATE) || op_is(op, OP_ID_ALARM)) chain->window = NULL;
+    if (op_is(op, OP_ID_AGGREGATE)) chain->has_running_aggregate = state->window == NULL;
     if ((op->info->args == OP_ARGS_ITEMS && !op->copies_all_fields) || op_is(op, OP_ID_PROCESS))
         state->scope.sequence = chain->sequence = NULL;
 }

@@ -209,6 +209,7 @@ struct expansion { /* Rewrites an expression so that it computes the items that 
     const struct expr *cause; /* The first call of now() or name of a row, or NULL. */
     const struct stream_decl *cause_stream;
     const struct expr *key_clock; /* A call that reads the clock in the lookup key of a row that is read, or NULL. */
+    const struct expr *expiring; /* The name of a row that is read and whose table has `keep`, or NULL. */
     const struct expr *stamp; /* The cause, if it is an item that consists of now(). */
     const char *text; /* The rewritten source, which so far ends at the offset `copied`. */
     uint32_t copied;
@@ -291,6 +292,7 @@ static bool substitute_item(void *self, struct place at, struct expr *value)
 {
     struct expansion *x = self, item = expand(x->c, x->alarm, at, value, false);
     if (x->key_clock == NULL) x->key_clock = item.key_clock;
+    if (x->expiring == NULL) x->expiring = item.expiring;
     if (item.cause == NULL) return false;
     if (x->cause == NULL) {
         x->cause = item.cause;
@@ -314,6 +316,7 @@ static bool substitute_item(void *self, struct place at, struct expr *value)
 static bool visit_hidden(void *self, struct expr *field)
 {
     struct expansion *x = self, item = expand(x->c, x->alarm, x->at, field, false);
+    if (x->expiring == NULL) x->expiring = item.expiring;
     if (x->cause != NULL || item.cause == NULL) return false;
     x->cause = item.cause;
     x->cause_stream = item.cause_stream;
@@ -331,6 +334,7 @@ static bool visit_expanded(void *self, struct expr *expr)
     }
     if (x->key_clock == NULL && expr->kind == EXPR_NAME && expr->resolved == RESOLVED_LOOKED_UP)
         x->key_clock = find_key_clock(x->c, x->at, expr->name);
+    if (expr->resolved == RESOLVED_LOOKED_UP && map_get(&x->c->expiring_tables, expr->name) != NULL) x->expiring = expr;
     check_visit_function_fields(x->c, expr, visit_hidden, x);
     x->reference = expr;
     bool is_covered = expr->kind != EXPR_NAME || expr->resolved != RESOLVED_FIELD;
@@ -435,6 +439,26 @@ static void report_key_clock(struct front *front, const struct expr *call, const
         front_line(front, call->at, condition->at));
 }
 
+/* An alarm cannot test rows that expire (E130), so this hint replaces it with a filter and an occurrence alarm. */
+static const char *occurrence_hint(struct checker *c, const struct op *op, struct text table)
+{
+    struct front *front = c->front;
+    const struct expr *when = op->alarm.when;
+    const struct arg *own = check_find_arg(&op->args, "clear_for");
+    struct constant delay;
+    bool has_delay = own != NULL && check_constant(c, own->value, &delay) && delay.integer > 0;
+    const char *text = front_format(front, ".where(%s).alarm(clear_for: %s", front_source(front, when->from, when->to),
+                                    has_delay ? front_source(front, own->value->from, own->value->to) : "10m");
+    for (const struct arg *arg = op->args.items; arg < op->args.items + op->args.count; arg++)
+        if (text_is(arg->name.text, "labels") || text_is(arg->name.text, "repeat"))
+            text = front_format(front, "%s, %.*s: %s", text, TEXT_ARGS(arg->name.text),
+                                front_source(front, arg->value->from, arg->value->to));
+    return front_format(front,
+                        "an alarm cannot test rows with `keep`, so let each matching event raise it: %s, or remove "
+                        "`keep` and read `%.*s` only in the alarm",
+                        front_corrected(front, op->from, op->to, front_format(front, "%s)", text)), TEXT_ARGS(table));
+}
+
 void check_alarm_inputs(struct checker *c, const struct stream_state *state)
 {
     const struct alarm_decl *alarm = &state->alarm->alarm;
@@ -453,16 +477,22 @@ void check_alarm_inputs(struct checker *c, const struct stream_state *state)
     if (found.expansion.key_clock != NULL) report_key_clock(c->front, found.expansion.key_clock, condition);
     if (found.expansion.key_clock != NULL || found.expansion.cause == NULL) return;
     const char *text = found.expansion.text;
-    if (found.condition != NULL)
+    const struct expr *expiring = found.expansion.expiring;
+    if (found.condition != NULL) {
+        struct expansion when = expand(c, at, at, condition, true);
         text = front_format(c->front, "%s and %s", as_conjunct(c, found.condition, text),
-                            as_conjunct(c, condition, expand(c, at, at, condition, true).text));
+                            as_conjunct(c, condition, when.text));
+        if (expiring == NULL) expiring = when.expiring;
+    }
     const struct expr *cause = found.expansion.cause;
     bool is_clock = cause->kind == EXPR_CALL;
     const char *hint =
         front_format(c->front, "move it into `%s`: %s%s", name, corrected_alarm(c, state, condition, text, &found),
                      is_clock ? ", or use `event_time()`" : "");
     struct text lost = find_lost_field(c, state, &found.expansion);
-    if (found.expansion.hidden != NULL)
+    if (expiring != NULL)
+        hint = occurrence_hint(c, state->alarm, expiring->name);
+    else if (found.expansion.hidden != NULL)
         hint = front_format(c->front, "pass `%.*s` to the function as an argument, and move its expression into `%s`",
                             TEXT_ARGS(found.expansion.hidden->name), name);
     else if (found.expansion.stamp != NULL)

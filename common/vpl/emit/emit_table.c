@@ -83,9 +83,11 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
     struct program_lookup *lookup = arena_zalloc(&e->program->arena, sizeof *lookup);
     struct program_argument *fields = arena_zalloc(&e->program->arena, op->args.count * sizeof *fields);
     struct program_argument *values = arena_zalloc(&e->program->arena, op->args.count * sizeof *values);
+    struct text *columns = arena_zalloc(&e->program->arena, op->args.count * sizeof *columns);
     struct path_set *reads = e->reads;
     for (uint32_t i = 0; i < op->args.count; i++) {
         const struct arg *key = &op->args.items[i];
+        columns[i] = emit_text(e, key->name.text);
         e->reads = e->own_reads;
         fields[i] = emit_argument(e, key->is_key ? key->value : field_expr(e, key->name));
         e->reads = reads;
@@ -111,7 +113,8 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
                                      .predicate = PROGRAM_NONE,
                                      .lookup = lookup,
                                      .number = op->keep_ms,
-                                     .key_names = {.count = op->args.count,
+                                     .key_names = {.items = columns,
+                                                   .count = op->args.count,
                                                    .partition_index = op->key.index,
                                                    .topic_parts = emit_topic_parts(e, &op->key)}};
 }

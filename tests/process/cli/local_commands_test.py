@@ -464,6 +464,24 @@ stream S = E.from(mq, topic: "in").lookup(Limits, serial: dev).where(valeu > Lim
     assert "`ceiling`" in simulate(tmp_path, row + event, program=program).stderr.decode()
 
 
+@pytest.mark.parametrize(
+    "operators, columns",
+    [
+        (".lookup(Plan, key: parcel)", ["the key column `key`"]),
+        (".lookup(Plan, id: parcel).lookup(Plan, parcel)", ["the key column `parcel`"]),
+        (".lookup(Plan, id: parcel, at.site)", ["all of the key columns `at.site`, `id`"]),
+        (".partition_by(parcel).alarm(absent: 1h, expect: Plan.parcel)", ["the key column `parcel`"]),
+        (".lookup(Plan, id: parcel, keep: 1s)", []),
+        (".lookup(Other, parcel)", []),
+    ],
+)
+def test_simulate_names_the_key_columns_that_no_row_had(tmp_path, operators, columns):
+    events = b'{"type":"Plan","id":1}\n{"type":"Plan"}\n@1m {"type":"Drop","parcel":1}\n'
+    result = simulate(tmp_path, events, program="stream S = Drop" + operators)
+    assert summary(result)["events"] == 3
+    assert re.findall(r"table `\w+` is empty, because no row had (.*);", result.stderr.decode()) == columns
+
+
 def test_simulate_counts_unknown_inputs_and_knows_the_fields_of_an_alarm(tmp_path):
     program = 'stream S = E.alarm(when: t > 80, labels: {zone}).where(transition == "raised" and active)\n'
     events = b'{"type":"E","t":90}\n{"type":"E"}\n{"type":"E","t":"n/a"}\n'

@@ -96,6 +96,7 @@ def test_healthy_cluster_has_no_findings_and_each_node_failure_adds_one():
         cluster.coordinators[0].kill()
         code, found, _ = wait_for(cluster.peer_urls, "no_leader")
         assert (code, found["no_leader"]["level"]) == (1, "critical")
+        assert "perun coordinator recover" in found["no_leader"]["fix"].split("; only if ")[1]
         cluster.coordinators[2].kill()
         result = doctor(cluster.peer_urls)
         assert (

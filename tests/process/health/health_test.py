@@ -418,6 +418,14 @@ def stuck_clock(rule):
 
 
 @scenario
+def delayed_elements(rule):
+    """No input is late, but the window drops the element that a timer releases."""
+    rule.deploy(TIMED.replace(".window", ".delay(1m).unnest(parts, time: at).window"))
+    rule.publish({"ts": 1700000000000, "parts": [{"at": 1700000000000}]}, {"ts": 1700000100000})
+    rule.expect("inputs_late", ".delay released them", 1)
+
+
+@scenario
 def wrong_clocks(rule):
     trigger = rule.folder / "ahead"
     trigger.touch()
@@ -538,6 +546,20 @@ def marked_keys(rule):
     rule.expect("results_incomplete", "stream T, aggregate: all keys are marked until the state is reset")
     rule.cli("reset-state", f"{rule.name}/p", "--yes")
     rule.expect_cleared("results_incomplete")
+
+
+@scenario
+def wrong_key_column(rule):
+    """Neither an earlier table without rows nor a default for the row hides the mistake."""
+    tables = 'stream Idle = I.from(mq, topic: "@/idle")\nstream Plan = P.from(mq, topic: "@/plan")\n'
+    rule.deploy(f"{tables}{FROM}.lookup(Idle, k).lookup(Plan, key: k).where(Plan is null){TO}")
+    rule.publish({"k": 1}, topic="plan")
+    rule.expect("table_empty", "table `Plan` is empty, because no row had the key column `key`")
+    assert "add `key` to the rows" in rule.cli("doctor", "-o", "json")
+    rule.publish({"k": 1}, topic="idle")
+    rule.publish({"key": 1}, topic="plan")
+    rule.expect_cleared("table_empty")
+    rule.assert_never_unhealthy()
 
 
 @scenario

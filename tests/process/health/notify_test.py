@@ -4,6 +4,7 @@ import itertools
 import json
 import os
 import re
+import shutil
 import signal
 import socket
 import ssl
@@ -25,6 +26,8 @@ from tests.harness.webhook import Webhook
 
 TOKEN = "token-in-the-url"
 KEYS = {role: f"{role}-key-of-sufficient-length" for role in ("admin", "viewer")}
+# These steps start the time limit of the pipelines that wait for their state.
+ADDS_CAPACITY = r"\b(start|add) (a |another |more )?worker|perun worker |raise --max-pipelines"
 
 
 class Receiver(Webhook):
@@ -272,8 +275,42 @@ def test_the_absence_rule_of_the_guide_reports_a_site_that_never_had_an_input(tm
     assert texts == ["No sensor data: raised", "No sensor data: cleared"]
 
 
+def test_a_hung_only_worker_gives_no_advice_to_add_another(receiver):
+    with Cluster(coordinators=1, workers=1, broker=False) as cluster:
+        cluster.deploy("g", {"count": "stream C = In.aggregate(n: count())", "filter": "stream F = In.where(n > 1)"})
+        cluster.workers[0].process.signal(signal.SIGSTOP)
+        wait_conditions(cluster.api(), {("count", "waiting_for_state"), ("filter", "not_running")})
+        argv = ["doctor", "--server", cluster.peer_urls[0], "--notify", "env:PERUN_NOTIFY"]
+        report = " ".join(perun(None, *argv, variables=receiver.env).stdout.split())
+        cluster.workers[0].kill()
+    (message,) = receiver.messages()
+    assert "Fix: restart each worker" in message and not re.search(ADDS_CAPACITY, message), message
+    assert "; only if there is none to restart, add one with: perun worker " in report
+
+
+def test_recovery_from_lost_volumes_is_advised_everywhere_except_in_a_message(receiver):
+    advice = "; only if half or more have lost their data, see 'perun coordinator recover --help'"
+    with Cluster(coordinators=3, workers=0, broker=False) as cluster:
+        for coordinator in cluster.coordinators:
+            coordinator.kill()
+        for coordinator in cluster.coordinators[1:]:
+            shutil.rmtree(coordinator.data_dir)
+        for coordinator in cluster.coordinators:
+            coordinator.start()
+        for coordinator in cluster.coordinators:
+            coordinator.process.wait_line(advice, 60)
+        survivor = cluster.coordinators[0]
+        assert survivor.api.get("workers").json["error"].endswith(advice)
+        assert survivor.api.delete("connectors/none").json["error"].endswith(advice)
+        assert advice in perun(None, "doctor", "--server", survivor.url).stderr
+        perun(None, "doctor", "--server", survivor.url, "--notify", "env:PERUN_NOTIFY", variables=receiver.env)
+    (message,) = receiver.messages()
+    assert "leader" in message and "recover" not in message
+
+
 def test_destructive_advice_is_marked_as_the_last_resort():
     destructive = r"perun (rollback|release|reset-state|delete|members remove|invite --replace)|accept (the|its) loss"
+    destructive += f"|perun coordinator recover|{ADDS_CAPACITY}"
     for table in ("common/model/conditions.def", "cli/monitor/findings.def"):
         joined = re.sub(r'"\s+"', "", (ROOT / table).read_text())
         for row in re.split(r"^X\(", joined, flags=re.M)[1:]:

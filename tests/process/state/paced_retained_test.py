@@ -187,6 +187,25 @@ def test_a_load_without_rows_is_repeated_and_keeps_newer_values(tmp_path):
         assert site.placement("table")["health"] == "healthy"
 
 
+def test_a_repetition_for_another_table_revives_no_expired_row(tmp_path):
+    """Takes 22 s, because the first load waits 16 s for further messages."""
+    rule = (
+        'stream Permit = P.from(paced, topic: "permit")\n'
+        + LIMITS
+        + 'stream Over = Level.from(paced, topic: "level").lookup(Permit, site: 1, keep: 5s)'
+        '.lookup(Limits, tank, keep: 1h).to(mq, topic: "out/table", qos: 2, payload: [Permit.site, Limits.high])'
+    )
+    with paced_site(tmp_path) as (site, proxy):
+        proxy.rules = Rules(retained_for_wildcards=False)
+        send(site, "permit", {"site": 1}, retain=True)
+        site.deploy(table=rule)
+        wait_until(lambda: any("table=Permit rows=1" in line for line in loads(site.cluster)), what="the first load")
+        proxy.rules = Rules()
+        wait_until(lambda: sum(name.endswith("-load") for name, _ in proxy.connects) == 2, 60, "the repetition")
+        wait_until(lambda: all(high for _, high in look_up(site)), what="the rows")
+        assert look_up(site) == [[None, 1]] * ROWS
+
+
 def test_an_alarm_drops_the_keys_that_an_empty_table_does_not_expect(tmp_path):
     """Takes 18 s, because the load waits 16 s for a message."""
 

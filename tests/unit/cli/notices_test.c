@@ -1,6 +1,7 @@
 /* Plays faults to the notices, with a check every 10 s. The trace has the second and the outline of each message. */
 #include "cli/monitor/notices.h"
 
+#include "common/base/rng.h"
 #include "tests/unit/test.h"
 
 #define START_MS 1000u
@@ -152,12 +153,15 @@ TEST(flapping_at_any_pace_gives_at_most_one_message_in_five_minutes)
             unsigned period_s = down_s + up_s, count = 0, previous_s = 0, s;
             for (unsigned i = 0; i < 12; i++)
                 play.faults[i] = (struct fault)CRITICAL("down", "a", i * period_s, i * period_s + down_s);
-            for (const char *at = run(&play, 12 * period_s + 600); sscanf(at, "[%u]", &s) == 1;
+            for (const char *at = run(&play, 12 * period_s + HOUR_S); sscanf(at, "[%u]", &s) == 1;
                  at = strchr(at, '\n') + 1) {
                 CHECK(count++ == 0 || s >= previous_s + 300);
                 previous_s = s;
             }
             CHECK_INT(count > 0, down_s > 60 || up_s < 300);
+            bool is_continuous = strstr(text_builder_cstr(&play.trace), "now continuous") != NULL;
+            CHECK_INT(is_continuous, down_s > 300 && up_s >= 30 && up_s < 300);
+            count -= is_continuous;
             /* Only the first occurrence can be reported as resolved too early. */
             if (up_s < 300) CHECK(count == 2 || (count == 4 && down_s > 60 && period_s > 360));
             CHECK(count == 0 || text_starts_with(text_builder_view(&play.last), "m is healthy"));
@@ -165,12 +169,15 @@ TEST(flapping_at_any_pace_gives_at_most_one_message_in_five_minutes)
     }
 }
 
-TEST(an_intermittent_fault_adds_up_and_is_resolved_after_five_clear_minutes)
+TEST(an_intermittent_fault_adds_up_and_is_resolved_after_30_clear_minutes)
 {
     OWNED(play) play = {0};
     for (unsigned i = 0; i < 6; i++) play.faults[i] = (struct fault)CRITICAL("down", "a", 100 + i * 95, 155 + i * 95);
-    CHECK_STR(run(&play, 920),
-              "[200] m is failing. Critical: a: down (occurred repeatedly).\n[920] m is healthy. Resolved: a: down.\n");
+    CHECK_STR(
+        run(&play, HOUR_S),
+        "[200] m is failing. Critical: a: down (occurred repeatedly).\n[2420] m is healthy. Resolved: a: down.\n");
+    play_free(&play);
+    (void)run(&play, 920);
     CHECK_STR(play.heartbeats.data, "60 120 180 270 370 460 560 650 710 770 830 890 ");
 }
 
@@ -181,7 +188,77 @@ TEST(a_message_between_two_occurrences_lists_a_flapping_fault)
     CHECK_STR(run(&play, HOUR_S),
               "[60] m is failing. Critical: a: down.\n"
               "[460] m is failing. Warning: c: low. Still critical: a: down (occurred repeatedly).\n"
-              "[760] m is healthy. Resolved: a: down. Resolved: c: low.\n");
+              "[760] m is failing. Resolved: c: low. Still critical: a: down (occurred repeatedly).\n"
+              "[2110] m is healthy. Resolved: a: down.\n");
+}
+
+/* Is sent after 60 s, and last seen after 210 s. */
+#define DAMPED_FAULT CRITICAL("down", "a", 0, 100), CRITICAL("down", "a", 200, 220)
+
+TEST(another_message_does_not_replace_the_one_about_a_continuous_fault)
+{
+    OWNED(play) play = {
+        .faults = {DAMPED_FAULT, CRITICAL("down", "a", 1000, NEVER), CRITICAL("down", "b", 1000, NEVER)}};
+    CHECK_STR(run(&play, HOUR_S),
+              "[60] m is failing. Critical: a: down.\n"
+              "[1060] m is failing. Critical: b: down. Still critical: a: down (occurred repeatedly).\n"
+              "[1360] m is failing. Critical, now continuous: a: down. Still critical: b: down.\n");
+}
+
+TEST(a_continuous_fault_is_retried_and_is_sent_again_after_more_flapping)
+{
+    OWNED(play) play = {.faults = {DAMPED_FAULT, CRITICAL("down", "a", 300, 900), CRITICAL("down", "a", 1000, 1020),
+                                   CRITICAL("down", "a", 1100, 1500)},
+                        .down_from_s = 600,
+                        .down_to_s = 700};
+    CHECK_STR(run(&play, HOUR_S), "[60] m is failing. Critical: a: down.\n"
+                                  "[700] m is failing. Critical, now continuous: a: down.\n"
+                                  "[1400] m is failing. Critical, now continuous: a: down.\n"
+                                  "[3290] m is healthy. Resolved: a: down.\n");
+}
+
+TEST(a_damped_fault_does_not_delay_another_recovery)
+{
+    OWNED(play) play = {.faults = {DAMPED_FAULT, WARNING("low", "c", 0, 1000)}};
+    CHECK(strstr(run(&play, HOUR_S), "[1020] m is failing. Resolved: c: low.") != NULL);
+}
+
+TEST(an_unexamined_node_neither_revives_nor_resolves_a_damped_fault)
+{
+    OWNED(play) seen = {.faults = {DAMPED_FAULT}};
+    OWNED(play) play = {.faults = {DAMPED_FAULT}, .blind_from_s = 1000, .blind_to_s = 5000, .blind_subject = "a"};
+    (void)run(&seen, 2 * HOUR_S);
+    CHECK_STR(run(&play, 2 * HOUR_S),
+              "[60] m is failing. Critical: a: down.\n[5000] m is healthy. Resolved: a: down.\n");
+    CHECK_STR(play.heartbeats.data, seen.heartbeats.data);
+}
+
+/* Simulates a link with random outages for 30 days, after which it stays down. */
+TEST(a_mediocre_link_gives_few_messages_and_its_death_is_sent)
+{
+    static const struct {
+        unsigned mean_down_s, mean_up_s, daily_messages_max;
+    } links[] = {{3, 57, 2}, {7, 57, 2}, {20, 200, 2}, {70, 50, 15}};
+    const unsigned days = 30, death_s = days * DAY_S;
+    for (size_t i = 0; i < ARRAY_COUNT(links); i++) {
+        OWNED(play) play = {.faults = {CRITICAL("down", "a", 0, 0)}};
+        OWNED(notices) notices = {0};
+        struct rng rng;
+        bool is_down = false;
+        rng_init(&rng, i);
+        for (unsigned s = 0; s <= death_s + 360; s++) {
+            if (rng_below(&rng, is_down ? links[i].mean_down_s : links[i].mean_up_s) == 0) is_down = !is_down;
+            if (s % (NOTICES_CHECK_MS / 1000) != 0) continue;
+            play.faults[0].to_s = is_down || s >= death_s ? NEVER : 0;
+            check_once(&play, &notices, s);
+            if (!notices_is_due(&notices)) continue;
+            notices_begin_delivery(&notices, "m", s >= death_s ? &play.last : &play.trace);
+            notices_end_delivery(&notices, true, notices.check_ms);
+            play.attempts++;
+        }
+        CHECK(play.attempts < days * links[i].daily_messages_max);
+        CHECK(strstr(text_builder_cstr(&play.last), "Critical, now continuous: a: down") != NULL);
+    }
 }
 
 TEST(a_steady_fault_after_a_flapping_one_is_resolved_without_delay)
@@ -221,10 +298,11 @@ TEST(the_first_heartbeat_needs_a_minute_and_no_critical_finding)
     CHECK_STR(play.heartbeats.data, "220 280 ");
 }
 
-TEST(a_fault_that_returns_before_its_end_is_sent_is_no_news)
+TEST(a_fault_that_returns_before_its_end_is_sent_is_news_only_once_it_is_continuous)
 {
     OWNED(play) play = {.faults = {CRITICAL("down", "a", 0, 100), CRITICAL("down", "a", 200, NEVER)}};
-    CHECK_STR(run(&play, HOUR_S), "[60] m is failing. Critical: a: down.\n");
+    CHECK_STR(run(&play, HOUR_S),
+              "[60] m is failing. Critical: a: down.\n[500] m is failing. Critical, now continuous: a: down.\n");
 }
 
 TEST(a_critical_finding_is_new_again_after_an_hour)

@@ -286,7 +286,8 @@ static void observe_bottleneck(struct runner *runner, enum condition_type type, 
     const char *cause = NULL, *fix = NULL;
     if (runner->replication->is_journal_stalled) {
         cause = "the journal cannot be written, so no input is acknowledged and no result is sent";
-        fix = "free space in the worker's state directory, repair the disk, or add a worker";
+        fix = "free space in the worker's state directory, or repair the disk; only if no pipeline is waiting for its "
+              "state, you can instead add a worker";
     } else if (data->loads.is_active)
         cause = "lookup tables are loading";
     else if (data->is_frozen)
@@ -606,8 +607,14 @@ static void check_state(struct runner *runner)
     if (pipeline_memory_bytes(pipeline) * 100 >= pipeline_budget_bytes(pipeline) * STATE_LIMIT_PERCENT)
         condition_observe(runner, CONDITION_STATE_AT_LIMIT, NULL, "the budget is %" PRIu64 " bytes",
                           pipeline_budget_bytes(pipeline));
-    for (uint32_t i = 0;
-         !runner->data->loads.is_active && !runner->data->is_paused && i < pipeline_tables_count(pipeline); i++) {
+    if (runner->data->loads.is_active || runner->data->is_paused) return;
+    /* Only the first empty table is reported, so a wrong key precedes a table that has received nothing. */
+    for (uint32_t i = 0; i < pipeline_tables_count(pipeline); i++) {
+        OWNED(text_builder) cause = {0}, fix = {0};
+        if (pipeline_table_lacks_key(pipeline, i, &cause, &fix))
+            condition_observe(runner, CONDITION_TABLE_EMPTY, text_builder_cstr(&fix), "%s", text_builder_cstr(&cause));
+    }
+    for (uint32_t i = 0; i < pipeline_tables_count(pipeline); i++) {
         struct pipeline_table table = pipeline_table(pipeline, i);
         if (table.rows == 0 && !field_watch_is_table_optional(runner->program, table.name))
             condition_observe(runner, CONDITION_TABLE_EMPTY, NULL, "table %.*s", TEXT_ARGS(table.name));
@@ -670,6 +677,9 @@ static void count_losses(struct runner *runner, const struct pipeline_counters *
     skips_check(runner);
     (void)condition_count(runner, CONDITION_STATE_OVERFLOW,
                           growth(&health->rejected, runner->data->rejected + now->watermark_forced));
+    count_with_cause(runner, CONDITION_INPUTS_LATE, now->events_released_late - last->events_released_late,
+                     "events were late when an operator such as .delay released them",
+                     "move .unnest before that operator");
     count_with_cause(runner, CONDITION_OUTPUTS_LOST, now->outputs_dropped_size - last->outputs_dropped_size,
                      "the payload is too large", "emit fewer or smaller fields");
     count_with_cause(runner, CONDITION_OUTPUTS_LOST, now->outputs_dropped_incomplete - last->outputs_dropped_incomplete,

@@ -59,6 +59,7 @@ struct health {
     uint32_t reconnect_checks; /* Counts down to 0 once all sources are connected. */
     bool has_backlogs; /* The last REPORT_BACKLOGS was not empty. */
     bool has_volatile_input; /* The runner has received an input that its source would not redeliver. */
+    bool has_durable_input; /* The runner has received an input that its source would redeliver. */
     bool has_reported_volatile_input; /* REPORT_VOLATILE_INPUTS was sent. */
 };
 

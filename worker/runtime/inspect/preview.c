@@ -4,18 +4,20 @@
 #include "common/base/base64.h"
 #include "common/base/clock.h"
 #include "common/base/payload_text.h"
+#include "common/base/topic.h"
 #include "common/engine/diagnose/inspect.h"
 
 #define TOPIC_BYTES_MAX 1024u
 
 void preview_message(struct json_writer *w, struct text topic, struct bytes payload, size_t bytes_max)
 {
-    OWNED(text_builder) encoded = {0};
+    OWNED(text_builder) encoded = {0}, escaped = {0};
     size_t length = payload.length < bytes_max ? payload.length : bytes_max;
     struct text shown = text_prefix(text_slice((const char *)payload.data, payload.length), bytes_max);
     bool is_binary = !payload_is_text(shown) || (shown.length == 0 && length > 0);
     if (is_binary) base64_append(&encoded, bytes_of(payload.data, length));
-    json_field_text(w, "topic", text_prefix(topic, TOPIC_BYTES_MAX));
+    topic_append_escaped(&escaped, topic);
+    json_field_text(w, "topic", text_prefix(text_builder_view(&escaped), TOPIC_BYTES_MAX));
     json_field_text(w, "payload", is_binary ? text_builder_view(&encoded) : shown);
     json_field_cstr(w, "encoding", is_binary ? "base64" : "utf8");
     json_field_u64(w, "bytes", payload.length);

@@ -218,7 +218,9 @@ static void queue_report(struct tracer *t, struct text topic, struct text payloa
                      explanation_outcome(&t->explanation, result) == OUTCOME_FILTERED;
     json_begin_object(&w);
     json_field_time(&w, "at", now_ms);
-    json_field_text(&w, "topic", topic);
+    OWNED(text_builder) escaped = {0};
+    topic_append_escaped(&escaped, topic);
+    json_field_text(&w, "topic", text_builder_view(&escaped));
     if (t->metadata.is_retained) json_field_bool(&w, "retained", true);
     if (t->metadata.headers.length > 0)
         json_field_text(&w, "headers", text_prefix(t->metadata.headers, PAYLOAD_BYTES_MAX));

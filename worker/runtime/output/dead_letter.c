@@ -270,12 +270,14 @@ void runner_send_dead_letters(struct runner *runner)
         if (runner->channels[i]->data->dead_letters.length > 0) channel_send_dead_letters(runner->channels[i]);
 }
 
-/* The output of a direct pipeline is lost only if its input was acknowledged on arrival. */
+/* The output of a direct pipeline is lost only if its input is not redelivered. That is certain if the source
+ * acknowledges on arrival, or if all inputs were sent at most once. */
 void channel_on_undelivered(void *self, const struct connection_publication *publication UNUSED)
 {
     struct runner *runner = ((const struct channel *)self)->runner;
-    bool is_lost = false;
-    for (uint32_t i = 0; !runner->has_feed && i < runner->channels_count; i++)
+    if (runner->has_feed) return;
+    bool is_lost = runner->data->health.has_volatile_input && !runner->data->health.has_durable_input;
+    for (uint32_t i = 0; i < runner->channels_count; i++)
         is_lost |= runner->channels[i]->class->source != NULL && runner->channels[i]->class->source->acks_early;
     runner->data->outputs_undelivered += is_lost;
 }

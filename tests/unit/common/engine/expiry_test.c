@@ -225,6 +225,23 @@ TEST(keep_that_is_added_covers_the_ids_ahead_of_the_watermark)
     }
 }
 
+TEST(load_counts_after_its_rows_have_expired_but_only_for_their_table_and_route)
+{
+    OWNED(rule) r = {0};
+    deploy_streams(&r, "stream More = R.from(M, topic: \"second\")\n"
+                       "stream Both = merge(Rows, More)\n"
+                       "stream None = Rows.where(id > 1)\n"
+                       "stream S = In.lookup(Both, id" KEEP ").lookup(None, id" KEEP ")\n");
+    load_row(&r, 0, 1);
+    CHECK_INT(pipeline_table(r.p, 0).rows, 1);
+    (void)send_id(&r, EVENTS, 10, 1);
+    CHECK_INT(pipeline_table(r.p, 0).rows, 0);
+    CHECK(pipeline_table_has_load(r.p, 0, ROWS, ms(0)));
+    CHECK(!pipeline_table_has_load(r.p, 0, ROWS, ms(20)));
+    CHECK(!pipeline_table_has_load(r.p, 0, SECOND_READER, ms(0)));
+    CHECK(!pipeline_table_has_load(r.p, 1, ROWS, ms(0)));
+}
+
 TEST(keep_that_is_added_leaves_the_table_loaded)
 {
     OWNED(rule) r = {0};
