@@ -263,7 +263,7 @@ def test_widened_filter_takes_effect_once_the_broker_is_no_longer_busy(cluster):
 def test_default_session_expiry_depends_on_the_subscription(cluster, client, share, params, expected):
     with EmulatedSite(cluster, Rules(), client=client, **params) as site:
         site.run(f'stream S = E.from(mq, topic: "{site.root}/in"{share}).to(mq, topic: "{site.root}/out")')
-        assert [expiry for name, expiry in site.emulator.expiries.items() if "probe" not in name] == [expected]
+        assert [expiry for name, expiry in site.emulator.expiries.copy().items() if "probe" not in name] == [expected]
         assert ("session_expiry" in site.api.get("connectors/mq").json["params"]) == bool(params)
 
 

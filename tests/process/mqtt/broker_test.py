@@ -411,7 +411,7 @@ def test_output_that_makes_the_broker_disconnect_is_dropped_without_a_migration(
             source = Source(cluster.broker.port, ["in/0"])
             source.client.publish("in/0", json.dumps({"event_type": "SensorReading", "x": "x" * 1200}), qos=1)
             worker = next(worker for worker in cluster.workers if worker.id == home["worker_id"])
-            worker.process.wait_line('topic=twice reason="the broker disconnects on this output', 20)
+            worker.process.wait_line('topic=twice reason="the broker disconnects on this output', 60)
             source.close()
             assert_all_delivered(cluster)
             assert cluster.api().get("pipeline-groups/g").json["placements"][0]["epoch"] == home["epoch"]

@@ -51,7 +51,7 @@ class Scene(SinkScene):
         return {qos: sum(map(len, self.arrivals(qos).values())) - self.sent for qos in self.levels}
 
     def arrivals(self, qos):
-        return self.sink.arrivals[f"{self.name}/{qos}"]
+        return self.sink.arrivals_on(f"{self.name}/{qos}")
 
     def wait_condition(self, kind):
         def find():
@@ -119,7 +119,8 @@ def test_temporary_disconnects_discard_nothing(scene, code):
 def test_temporarily_refused_subscription_does_not_fail_the_pipeline(scene):
     scene.proxy.subscribe_codes = [QUOTA_EXCEEDED] * 2
     scene.run(1)
-    assert scene.placement()["epoch"] == 1 and not scene.proxy.subscribe_codes
+    assert not scene.proxy.subscribe_codes
+    assert f"{scene.name}/p" not in [event["subject"]["id"] for event in scene.cluster.events_of("placement_failed")]
 
 
 @pytest.mark.parametrize("qos", [1, 2])

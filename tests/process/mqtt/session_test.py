@@ -94,16 +94,17 @@ def test_retained_message_is_processed_once_across_migrations(client):
         sink.close()
 
 
-def test_loss_of_inputs_acknowledged_by_paho_is_logged():
+@pytest.mark.parametrize("client, qos", [("paho", 1), ("native", 0)])
+def test_lost_outputs_of_inputs_that_are_not_redelivered_are_logged(client, qos):
     with Cluster(coordinators=1, workers=1) as cluster:
         sink_broker, source = Broker(cluster.folder, name="away").start(), Source(cluster.broker.port, ["in/0"])
-        cluster.add_mqtt_connector(client="paho")
+        cluster.add_mqtt_connector(client=client)
         cluster.add_mqtt_connector("away", port=str(sink_broker.port))
         program = 'stream A = Ev.from(mq, topic: "in/0").to(away, topic: "out")'
         cluster.deploy("g", {"p": program})
         sink_broker.process.kill()
         for _ in range(5):
-            source.client.publish("in/0", "{}", qos=1)
+            source.client.publish("in/0", "{}", qos=qos)
         worker = cluster.workers[0]
         wait_until(
             lambda: 'perun_pipeline_events_in_total{group="g",pipeline="p"} 5\n'

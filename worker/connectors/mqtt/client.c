@@ -531,7 +531,7 @@ void client_arm_timer(struct mqtt_client *c)
         c->liveness.timer_ms = client_response_due_ms(c);
     if (c->drain.ping_at_ms != 0 && c->drain.ping_at_ms < c->liveness.timer_ms)
         c->liveness.timer_ms = c->drain.ping_at_ms;
-    uint64_t stable_ms = publish_limits_wake_ms(&c->publish_limits);
+    uint64_t stable_ms = publish_limits_wake_ms(&c->publish_limits, now_ms);
     if (now_ms < stable_ms && stable_ms < c->liveness.timer_ms) c->liveness.timer_ms = stable_ms;
     if (now_ms < c->throttle.resume_ms && c->throttle.resume_ms < c->liveness.timer_ms)
         c->liveness.timer_ms = c->throttle.resume_ms;

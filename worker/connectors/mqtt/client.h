@@ -265,7 +265,7 @@ static inline uint64_t client_now_ms(const struct mqtt_client *c)
 bool client_is_full(const struct connection *connection);
 /* True if the input buffer is so full that reading must stop. Reading never stops while a response is needed, because
  * the response follows the queued inputs in the stream. Excess QoS 0 inputs are dropped in that case. Other inputs are
- * limited by `inflight`, but Mosquitto ignores that limit when it resumes a session and sends its whole queue. */
+ * limited by `inflight`, but Mosquitto ignores that limit while it delivers a backlog. */
 bool client_is_read_blocked(const struct mqtt_client *c);
 /* Drops the connection and calls on_ended. During a close, advances the close instead. */
 void client_end(struct mqtt_client *c, enum connection_end end, const char *why);

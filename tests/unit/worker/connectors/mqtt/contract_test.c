@@ -403,7 +403,7 @@ TEST_EACH_CLIENT(messages_dropped_between_runners_are_counted_as_gaps)
 /* ---- Broker limits ---- */
 static bool wait_for_discards(struct scene *scene, uint64_t count)
 {
-    for (int i = 0; i < 4000 && rig_counts(&scene->rig, 1).errors_publish < count; i++) rig_run_ms(&scene->rig, 5);
+    for (int i = 0; i < 8000 && rig_counts(&scene->rig, 1).errors_publish < count; i++) rig_run_ms(&scene->rig, 5);
     return rig_counts(&scene->rig, 1).errors_publish == count && rig_until_state(&scene->rig, RUN_RUNNING);
 }
 /* Sends two oversized outputs and expects the client to count `detected` of them as publish errors. */

@@ -1,4 +1,7 @@
 /* Tests that the client identifies an output that makes the broker disconnect and discards only that output. */
+#include <stdio.h>
+
+#include "common/base/rng.h"
 #include "tests/unit/test.h"
 #include "worker/connectors/mqtt/publish_limits.h"
 
@@ -31,7 +34,7 @@ static enum publish_limits_verdict deliver(struct simulation *s, const char *top
         enum publish_limits_verdict verdict = publish_limits_check(&s->publish_limits, &item, bytes, 0, s->now_ms);
         if (verdict == PUBLISH_LIMITS_DISCARD) return verdict;
         if (verdict == PUBLISH_LIMITS_WAIT) {
-            s->now_ms = publish_limits_wake_ms(&s->publish_limits);
+            s->now_ms = publish_limits_wake_ms(&s->publish_limits, s->now_ms);
             continue;
         }
         publish_limits_on_sent(&s->publish_limits, &item, bytes, verdict == PUBLISH_LIMITS_SEND_ALONE, s->now_ms);
@@ -81,6 +84,8 @@ TEST(output_is_discarded_sooner_if_the_broker_gives_a_reason)
     CHECK_INT(deliver(&s, "bad", 100, false, "not authorized"), PUBLISH_LIMITS_DISCARD);
     /* The output is sent normally on the first connection, sent alone on the second, and discarded on the third. */
     CHECK_INT(s.connections, 3);
+    for (int i = 0; i < 10; i++) CHECK_INT(deliver(&s, "bad", 100, false, "not authorized"), PUBLISH_LIMITS_DISCARD);
+    CHECK(s.now_ms < 2000);
     CHECK_STR(s.publish_limits.reason, "not authorized");
 }
 static enum publish_limits_verdict check_output(struct simulation *s, const char *topic)
@@ -140,6 +145,11 @@ TEST(offending_output_is_found_after_many_harmless_ones)
         struct outbox_item bad = item_of("bad", ++s.position);
         enum publish_limits_verdict verdict =
             publish_limits_check(&s.publish_limits, &bad, 100, 0, s.now_ms += PUBLISH_LIMITS_STABLE_MS);
+        if (verdict == PUBLISH_LIMITS_WAIT) {
+            s.now_ms = publish_limits_wake_ms(&s.publish_limits, s.now_ms);
+            verdict = publish_limits_check(&s.publish_limits, &bad, 100, 0, s.now_ms);
+        }
+        CHECK(verdict != PUBLISH_LIMITS_WAIT);
         if (verdict == PUBLISH_LIMITS_DISCARD) return;
         publish_limits_on_sent(&s.publish_limits, &bad, 100, verdict == PUBLISH_LIMITS_SEND_ALONE, s.now_ms);
         CHECK(publish_limits_on_disconnect(&s.publish_limits, NULL, ++s.now_ms));
@@ -191,6 +201,76 @@ TEST(immediate_disconnects_do_not_discard_outputs)
             publish_limits_on_sent(&s.publish_limits, &item, 100, verdict == PUBLISH_LIMITS_SEND_ALONE, s.now_ms);
         (void)publish_limits_on_disconnect(&s.publish_limits, NULL, s.now_ms + 1);
     }
+}
+/* Sends harmless outputs of various sizes for an hour, with a round trip of 400 ms. Each connection is reset at an age
+ * between 700 ms and `lifetime_ms_max`. No output may be discarded, and none may wait for good. */
+static void check_bad_link(struct simulation *s, uint64_t lifetime_ms_max)
+{
+    struct publish_limits *limits = &s->publish_limits;
+    struct rng rng;
+    uint64_t delivered = 0, delivered_ms = s->now_ms;
+    rng_init(&rng, lifetime_ms_max);
+    (void)publish_limits_on_disconnect(limits, NULL, s->now_ms);
+    for (uint64_t end_ms = s->now_ms + 3600000; s->now_ms < end_ms;) {
+        reconnect(s);
+        uint64_t reset_ms = s->now_ms + 700 + rng_below(&rng, lifetime_ms_max - 700);
+        while (s->now_ms < reset_ms) {
+            struct outbox_item item = item_of(delivered % 3 == 2 ? "other" : "t", delivered);
+            size_t bytes = 100 + delivered % 7;
+            enum publish_limits_verdict verdict = publish_limits_check(limits, &item, bytes, 0, s->now_ms);
+            CHECK(verdict != PUBLISH_LIMITS_DISCARD);
+            if (verdict == PUBLISH_LIMITS_WAIT) {
+                s->now_ms = publish_limits_wake_ms(limits, s->now_ms);
+                continue;
+            }
+            publish_limits_on_sent(limits, &item, bytes, verdict == PUBLISH_LIMITS_SEND_ALONE, s->now_ms);
+            s->now_ms += 400;
+            if (s->now_ms >= reset_ms) break;
+            publish_limits_on_pingresp(limits);
+            delivered++;
+            delivered_ms = s->now_ms;
+        }
+        s->now_ms = reset_ms;
+        (void)publish_limits_on_disconnect(limits, NULL, s->now_ms);
+        CHECK(s->now_ms - delivered_ms < 300000);
+    }
+}
+TEST(bad_link_neither_discards_nor_stalls_outputs)
+{
+    for (unsigned refusals = 0; refusals <= PUBLISH_LIMITS_BLOCKED_AFTER; refusals++) {
+        for (uint64_t lifetime_ms_max = 1000; lifetime_ms_max <= PUBLISH_LIMITS_PROVEN_MS; lifetime_ms_max += 250) {
+            struct simulation s = {0};
+            reconnect(&s);
+            for (unsigned i = 0; i < refusals; i++)
+                CHECK_INT(deliver(&s, "t", 100, false, NULL), PUBLISH_LIMITS_DISCARD);
+            s.now_ms += PUBLISH_LIMITS_BLOCKED_MS;
+            check_bad_link(&s, lifetime_ms_max);
+        }
+    }
+}
+TEST(discard_without_a_reason_needs_an_old_connection_and_names_the_link)
+{
+    struct simulation s = {0};
+    reconnect(&s);
+    for (unsigned i = 0; i < PUBLISH_LIMITS_BLOCKED_AFTER; i++) {
+        uint64_t start_ms = s.now_ms;
+        CHECK_INT(deliver(&s, "bad", 100, false, NULL), PUBLISH_LIMITS_DISCARD);
+        CHECK_INT((s.now_ms - start_ms) / 1000, 5);
+        CHECK(strstr(s.publish_limits.reason, "or the link is unstable") != NULL);
+    }
+}
+TEST(client_keeps_up_with_many_refused_topics)
+{
+    struct simulation s = {0};
+    uint64_t due_ms = 0;
+    reconnect(&s);
+    for (; due_ms < 3600000; due_ms += 1000) {
+        char topic[16];
+        (void)snprintf(topic, sizeof topic, "bad/%u", (unsigned)(s.position % 20));
+        if (s.now_ms < due_ms) s.now_ms = due_ms;
+        CHECK_INT(deliver(&s, topic, 100, false, NULL), PUBLISH_LIMITS_DISCARD);
+    }
+    CHECK(s.now_ms < due_ms + 20000);
 }
 TEST(announced_broker_limits_are_applied)
 {
