@@ -23,8 +23,10 @@ export class ApiError extends Error {
 
 async function request(path, options = {}) {
   let lastError;
+  const unreachable = new Set();
   // Try at least twice, because a single coordinator may just have restarted.
   for (let i = 0, n = Math.max(baseUrls.length, 2); i < n; i++) {
+    const baseUrl = currentCoordinator();
     try {
       const headers = {
         ...(options.body && { 'content-type': 'application/json' }),
@@ -32,7 +34,7 @@ async function request(path, options = {}) {
         ...options.headers,
       };
       const sentMs = performance.now();
-      const response = await fetch(baseUrls[0] + path, {
+      const response = await fetch(baseUrl + path, {
         ...options,
         headers,
         signal: options.signal || AbortSignal.timeout(options.wait || 2500),
@@ -45,7 +47,8 @@ async function request(path, options = {}) {
       lastError = new ApiError(response.status, await response.json());
     } catch (e) {
       if (options.signal?.aborted) throw e;
-      lastError = new Error('No response from the coordinators');
+      unreachable.add(baseUrl);
+      lastError = new Error(`No response from ${[...unreachable].join(', ')}`);
     }
     nextCoordinator();
   }

@@ -127,13 +127,10 @@ function renderHeader() {
       ? html`<p class="notice bad">${icon('fail')}<span><b>Your API key was rejected.</b>
       Showing the last known status. <a href="./">Enter another key</a></span></p>`
       : state.downSince && now() - state.downSince > 1200
-        ? html`<p class="notice bad">${icon('fail')}<span><b>No coordinator has responded for
+        ? html`<p class="notice bad">${icon('fail')}<span><b>The coordinator at ${location.host} has been unavailable for
           ${ago(state.downSince)}.</b>
-        ${
-          state.ready
-            ? 'Showing the last known status.'
-            : `Tried ${currentCoordinator()}: ${state.why}.`
-        } Retrying …</span></p>`
+        ${state.ready ? 'Showing the last known status.' : `${state.why}.`}
+        ${state.members.length > 1 ? 'Try the dashboard of another coordinator.' : ''} Retrying …</span></p>`
         : hasNoLeader
           ? html`<p class="notice warn">${icon('wait')}<span><b>No leader.</b> Pipelines keep running, but changes are
             blocked until ${

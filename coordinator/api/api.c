@@ -137,7 +137,8 @@ static bool is_key_ok(struct request *req)
     if (req->role == API_ROLE_NONE) {
         OWNED(text_builder) why = {0};
         api_key_append_refusal(req->backend->keys.items, req->backend->keys.count, key, &why);
-        request_fail(req, 401, "invalid_api_key", "%s", text_builder_cstr(&why));
+        request_fail(req, 401, "invalid_api_key", "%s; send a valid key in the x-api-key header",
+                     text_builder_cstr(&why));
         return false;
     }
     if (req->route->role == API_ROLE_WORKER ? !may_act_as_worker(req) : req->role < req->route->role) {

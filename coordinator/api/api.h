@@ -14,6 +14,9 @@
 #include "coordinator/sessions/backend.h"
 #include "coordinator/sessions/plan_loop.h"
 
+/* Follows the advice to start a majority of the coordinators. Notifications omit it (CONDITION_LAST_RESORT). */
+#define RECOVERY_ADVICE "; only if half or more have lost their data, see 'perun coordinator recover --help'"
+
 struct ws_hub;
 
 struct api_options {

@@ -478,7 +478,9 @@ static bool poll_leader(struct request *req, bool is_late)
     if (!is_late) return false;
     count_forward(req, "no_leader");
     if (address == NULL)
-        request_fail(req, 421, "not_leader", "Not the leader coordinator: no leader elected yet");
+        request_fail(req, 421, "not_leader",
+                     "Not the leader coordinator: no leader elected yet. A majority of the coordinators must be "
+                     "running" RECOVERY_ADVICE);
     else
         request_fail(req, 421, "not_leader",
                      "Not the leader coordinator: the leader is node %u, but it does not respond at %s",
@@ -807,7 +809,8 @@ static bool poll_caught_up(struct request *req, bool is_late)
         handle_read(req);
     else if (status.leader_id == 0)
         request_fail(req, 503, "not_ready",
-                     "Node %u has not found a leader since it started. A majority of the coordinators must be running",
+                     "Node %u has not found a leader since it started. A majority of the coordinators must be "
+                     "running" RECOVERY_ADVICE,
                      status.id);
     else
         request_fail(req, 503, "not_ready", "Node %u is still catching up with node %u after startup", status.id,

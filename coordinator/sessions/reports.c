@@ -172,7 +172,7 @@ static void discard_worker(struct reports *reports, const struct list *list, con
 {
     LIST_EACH (node, list) {
         struct pending *pending = container_of(node, struct pending, node);
-        if (strcmp(pending->worker_id, worker_id) == 0) pending_free(reports, pending);
+        if (pending->state != RUN_CRASHED && strcmp(pending->worker_id, worker_id) == 0) pending_free(reports, pending);
     }
 }
 

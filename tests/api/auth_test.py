@@ -116,6 +116,12 @@ def test_a_wrong_key_in_the_handshake_is_refused_before_the_upgrade(keyed_cluste
         assert_error(Api(keyed_cluster.coordinators[0].url, key).get("ws", headers=headers), status, code)
 
 
+def test_a_401_names_the_header_for_the_key(keyed_cluster):
+    for key in (None, "wrong"):
+        response = Api(keyed_cluster.coordinators[0].url, key).get("workers")
+        assert response.status == 401 and "x-api-key header" in response.json["error"]
+
+
 def test_rate_limit_applies_to_writes_but_not_reads():
     with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=FLAGS + ["--rate-limit", "1"]) as cluster:
         api = cluster.coordinators[0].api

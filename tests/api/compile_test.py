@@ -1,15 +1,14 @@
 """The coordinator compiles programs in a child process with CPU and memory limits."""
 import concurrent.futures
-import contextlib
-import os
+import fcntl
 import pathlib
 import signal
 
 import pytest
 
-from conftest import HAS_SANITIZERS, assert_error, spec, without_sanitizers
+from conftest import assert_error, spec, without_sanitizers
 from tests.harness.cluster import Cluster
-from tests.harness.preload import faulty_sin
+from tests.harness.preload import faulty_sin, hung_child
 from tests.harness.process import wait_until
 
 LARGE = 'for i in 0..256:\n    stream S{i} = B.from(mq, topic: "in/{i}")' + '.to(mq, topic: "out")' * 20 + "\n"
@@ -23,18 +22,6 @@ def coordinator(fresh_cluster):
 
 def group(count):
     return {"name": "g", "pipelines": [{"name": f"p{n}", "source": LARGE} for n in range(count)]}
-
-
-@contextlib.contextmanager
-def paused_compiler(coordinator):
-    pid = coordinator.process.pid
-    children = pathlib.Path(f"/proc/{pid}/task/{pid}/children")
-    child = int(wait_until(lambda: children.read_text().split(), 10, "the compiler process")[0])
-    os.kill(child, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(child, signal.SIGCONT)
 
 
 @without_sanitizers
@@ -64,12 +51,17 @@ def test_a_crash_is_reported_as_an_internal_error():
         assert trial(0).status == 200
 
 
-def test_a_connector_can_be_deleted_during_compilation(coordinator):
-    slow_group = group(2 if HAS_SANITIZERS else 12)
-    with concurrent.futures.ThreadPoolExecutor() as pool:
-        deployment = pool.submit(coordinator.api.put, "pipeline-groups/g?wait=0", slow_group, timeout=60)
-        with paused_compiler(coordinator):
-            assert coordinator.api.delete("connectors/mq").status == 200
+def test_a_connector_can_be_deleted_during_compilation(tmp_path):
+    cluster = Cluster(coordinators=1, workers=0, broker=False, env=hung_child(tmp_path / "lock"))
+    with open(tmp_path / "lock", "wb") as lock, cluster, concurrent.futures.ThreadPoolExecutor() as pool:
+        cluster.add_mqtt_connector(url="mqtt://127.0.0.1:9")
+        api, pid = cluster.api(), cluster.coordinators[0].process.pid
+        small = {"pipelines": [{"name": "p", "source": 'stream S = E.from(mq, topic: "in")'}]}
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        deployment = pool.submit(api.put, "pipeline-groups/g?wait=0", small, timeout=60)
+        wait_until(pathlib.Path(f"/proc/{pid}/task/{pid}/children").read_text, 10, "the compiler process")
+        assert api.delete("connectors/mq").status == 200
+        fcntl.flock(lock, fcntl.LOCK_UN)
         assert "mq" in assert_error(deployment.result(), 422, "invalid_vpl")["error"]
 
 

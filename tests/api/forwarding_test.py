@@ -140,10 +140,11 @@ def test_without_quorum_reads_succeed_and_writes_fail_promptly(trio):
     started = time.monotonic()
     response = follower.api.post("connectors", {"name": "never", "connector_type": "console"})
     assert_error(response, 421, "not_leader")
-    assert (
-        response.json["error"] == "Not the leader coordinator: no leader elected yet"
-        and "retry-after" in response.headers
+    assert response.json["error"] == (
+        "Not the leader coordinator: no leader elected yet. A majority of the coordinators must be running; "
+        "only if half or more have lost their data, see 'perun coordinator recover --help'"
     )
+    assert "retry-after" in response.headers
     assert time.monotonic() - started > 2.5 and not timeouts(follower)
     assert follower.api.get("/health").status == 200 and follower.api.get("workers").status == 200
     assert follower.api.get("/readyz").status == 503 and follower.api.get("/livez").status == 200

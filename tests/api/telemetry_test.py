@@ -29,7 +29,7 @@ def send_counters(worker, events, connectors=()):
             "events_out": events,
             "connector_health": list(connectors),
         }
-        for a in worker.assigned.values()
+        for a in worker.assigned.copy().values()
     ]
     worker.send(
         {"type": "Heartbeat", "events_processed": events, "pipelines_running": len(rows), "pipeline_metrics": rows}

@@ -274,7 +274,9 @@ def test_api_key_is_required_except_for_probes_and_metrics():
     with one_worker(key="k") as cluster:
         worker = cluster.workers[0]
         for wrong in (None, "", "K", "kk"):
-            assert_error(Api(worker.api.url, wrong).get("/api/v1/pipelines"), 401, "invalid_api_key")
+            response = Api(worker.api.url, wrong).get("/api/v1/pipelines")
+            assert_error(response, 401, "invalid_api_key")
+            assert "x-api-key header" in response.json["error"]
             assert_error(
                 Api(worker.api.url, wrong).post(f"/api/v1/pipelines/{UNKNOWN_ID}/events", HOT),
                 401,

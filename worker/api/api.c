@@ -164,7 +164,7 @@ static bool has_token(const struct call *call)
 static bool call_check_key(struct call *call)
 {
     if (call->role >= call->route->role) return true;
-    call_fail(call, 401, "invalid_api_key", "Invalid API key");
+    call_fail(call, 401, "invalid_api_key", "Invalid API key; send a valid key in the x-api-key header");
     return false;
 }
 /* On failure, responds with 403. */

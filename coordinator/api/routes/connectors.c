@@ -521,7 +521,8 @@ static void try_on_worker(struct request *req, const struct connector_spec *spec
     const struct worker *worker = choose_worker(backend_control(req->backend), spec->name);
     if (worker == NULL) {
         request_fail(req, 503, "no_workers_available",
-                     "Connectors are tried from a worker, but none is ready; start a worker");
+                     "Connectors are tried from a worker, but none is ready; restart the workers; only if there is "
+                     "none to restart, start a worker");
         return;
     }
     if (sample == NULL && !audit_addresses(req, spec)) return;

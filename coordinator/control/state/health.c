@@ -14,7 +14,9 @@
 #define RESTORE_WAIT_MS 15000u /* A restore that waits for a worker this long is degraded. */
 #define STANDBY_GRACE_MS 3000u
 #define SYNC_GRACE_MS 15000u /* Time without an in-sync standby, over all attempts, that degrades a pipeline. */
-#define FAILURE_FIX "correct that problem, for example by freeing disk space, or start another worker"
+#define FAILURE_FIX \
+    "correct that problem, for example by freeing disk space; only if no pipeline is waiting for its state, you can " \
+    "instead start another worker"
 #define SYNC_FIX "check the network between the workers, and the load and the log of the standby's worker"
 
 /* ---- Records ---- */

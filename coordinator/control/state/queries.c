@@ -211,14 +211,27 @@ uint32_t control_standbys_pending(const struct control *c)
     return count;
 }
 
+/* Unlike a primary, a standby cannot evict another standby, so the worker's whole load counts. */
+static bool has_capacity_for_standby(const struct control *c, const struct instance *instance)
+{
+    MAP_EACH (entry, &c->workers) {
+        const struct worker *worker = entry->value;
+        bool is_eligible = worker != instance->current.worker && worker_is_ready(worker) &&
+                           labels_match(&worker->labels, &instance_spec(instance)->worker_selector);
+        if (is_eligible && worker_load(worker) < worker->max_pipelines) return true;
+    }
+    return false;
+}
+
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance)
 {
     if (!instance_has_feed(instance) || instance->standby.worker != NULL) return NULL;
     if (!is_open(instance))
         return instance->current.is_running ? "an update is pending" : "the pipeline is not running";
     if (!has_another_worker(c, instance->current.worker, &(struct label_list){0})) return "only one worker";
-    return instance->standby.error != NULL ? instance->standby.error
-                                           : "no other worker has free capacity and matching labels";
+    if (instance->standby.error != NULL) return instance->standby.error;
+    return has_capacity_for_standby(c, instance) ? "the standby is not assigned yet"
+                                                 : "no other worker has free capacity and matching labels";
 }
 
 /* ---- Replicas and shards ---- */

@@ -42,7 +42,7 @@ def migrate(cluster):
 
 
 def gap_after(sink, topic, moment, until):
-    times = sorted(t for arrived in sink.arrivals[topic].values() for t in arrived if moment - 0.1 <= t <= until)
+    times = sorted(t for arrived in sink.arrivals_on(topic).values() for t in arrived if moment - 0.1 <= t <= until)
     return max(b - a for a, b in zip(times, times[1:]))
 
 

@@ -37,7 +37,7 @@ class Meter:
 
     def expect(self, **expected):
         def found():
-            return {name: [result["n"] for result in results] for name, results in self.results.items()}
+            return {name: [result["n"] for result in results] for name, results in self.results.copy().items()}
 
         wait_until(lambda: all(len(found().get(name, [])) >= len(n) for name, n in expected.items()), 60, "results")
         assert found() == expected

@@ -19,7 +19,7 @@ from tests.upgrade.stopped_cluster import BROKER_PORT, Client, FixedCluster
 from tests.upgrade.stopped_cluster import contents, fixed_ports, refusal, unpack
 
 RELEASE_0_3 = ROOT / "tests/upgrade/0.3.0"
-RECENT = [ROOT / "tests/upgrade" / version for version in ("0.4.0", "0.4.1", "0.5.0")]
+RECENT = [ROOT / "tests/upgrade" / version for version in ("0.4.0", "0.4.1", "0.5.0", "0.5.1")]
 CHECKPOINTS = sorted(ROOT.glob("tests/upgrade/*/checkpoints/*.vpl"))
 # The aggregates, operators and window kinds that no release has yet. Empty this set when you add a release's fixtures.
 UNRELEASED = set()
@@ -124,6 +124,8 @@ def follow_steps(folder, error, programs):
     """Runs the commands in the error that start with one of `programs`. The fixture has the backup of the first step."""
     commands = re.findall(rf"^ +((?:{'|'.join(programs)}) .*)$", error, re.MULTILINE)
     assert len(commands) == len(programs) and "perun backup save upgrade.backup" in error, error
+    # Only 0.4.1 restores a real backup of 0.3.0. The fixture's backup is newer, so this version can replace it here.
+    assert "With perun 0.4.1, restore" in error and "this version" not in error.split("Once all")[0], error
     for command in commands:
         subprocess.run(re.sub("^perun", binary(), command).split(), cwd=folder, check=True, capture_output=True)
 

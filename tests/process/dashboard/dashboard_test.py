@@ -155,6 +155,17 @@ def test_page_reports_missing_failover_capacity_and_a_lost_majority(cluster, pag
     page.wait_text("pipeline status is unknown", "h1")
 
 
+def test_page_that_cannot_fail_over_names_its_coordinator(cluster, page):
+    host = f"127.0.0.1:{cluster.coordinators[0].port}"
+    page("Network.setBlockedURLs", urls=[f"{other.url}/*" for other in cluster.coordinators[1:]])  # As with Compose.
+    page.open(f"http://{host}/ui")
+    page.wait_text("Ready for the first pipeline", "h1")
+    cluster.coordinators[0].kill()
+    page.wait_text(f"The coordinator at {host} has been unavailable", "#notice")
+    error = page.run("import('./api.js').then(api => api.get('/workers')).catch(error => error.message)")
+    assert error.startswith("No response from ") and host in error
+
+
 def test_lost_broker_session_is_shown_everywhere_until_it_is_acknowledged(single, page):
     deploy_filters(single, 2)
     page.open(f"{single.coordinators[0].url}/ui")

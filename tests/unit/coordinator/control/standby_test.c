@@ -832,6 +832,21 @@ TEST(concurrent_standby_syncs_are_limited)
     teardown(&w);
 }
 
+TEST(missing_standby_is_attributed_to_capacity_only_if_no_worker_has_any)
+{
+    struct world w;
+    world_init(&w);
+    CHECK_INT(world_join_with(&w, "w1", 1, 4, 1, NULL, NULL), 0);
+    CHECK_INT(world_deploy(&w, 1), 0);
+    CHECK_INT(world_join_with(&w, "w2", 1, 4, 1, NULL, NULL), 0);
+    CHECK_INT(world_report_primary(&w, "p0", 0, 0), 0);
+    CHECK_STR(instance_standby_obstacle(w.control, world_instance(&w, "p0")), "the standby is not assigned yet");
+    CHECK_INT(world_put(&w, "{'name':'h','pipelines':[{'name':'q','source':'s'}]}", NULL), 0);
+    CHECK_STR(instance_standby_obstacle(w.control, world_instance(&w, "p0")),
+              "no other worker has free capacity and matching labels");
+    teardown(&w);
+}
+
 TEST(standby_is_evicted_to_free_capacity_for_a_pipeline)
 {
     struct world w;

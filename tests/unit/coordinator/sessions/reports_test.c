@@ -347,3 +347,25 @@ TEST(report_for_the_next_epoch_does_not_discard_a_pending_session_loss)
     CHECK_INT(counts_of(&fixture).pending, 0);
     fixture_close(&fixture);
 }
+
+TEST(crash_report_outlives_the_session_of_its_worker)
+{
+    struct fixture fixture;
+    fixture_open(&fixture);
+    deploy_and_report(&fixture, "a");
+    wake(&fixture);
+    const struct instance *instance = group_instance(control_group(fixture.state.control, "a"), "p");
+    add_report(&fixture, &(struct run_report){.pipeline_id = instance->pipeline_id, .epoch = 1, .state = RUN_CRASHED});
+    wake(&fixture);
+    CHECK_INT(fixture.count, 1); /* The crash report waits for the first proposal. */
+    reports_discard_worker(fixture.reports, "w-1");
+    CHECK_INT(counts_of(&fixture).pending, 1);
+    commit(&fixture, 0);
+    wake(&fixture);
+    CHECK_INT(fixture.count, 2);
+    commit(&fixture, 1);
+    wake(&fixture);
+    CHECK_INT(instance->crashed_epoch, 1);
+    CHECK_INT(counts_of(&fixture).pending, 0);
+    fixture_close(&fixture);
+}
