@@ -203,6 +203,21 @@ def add_to_sum(project, files, n):
     return json.loads(project.compose(files, "exec", "-T", "mosquitto", *request))["sum"]
 
 
+def restart_without(project, missing):
+    """Kill all nodes, as in a power failure, and start all of them except the coordinator `missing`."""
+    nodes = {service: c for service, c in project.inspect().items() if service in CLUSTER - {"mosquitto"}}
+    project.run("docker", "kill", *(c["Id"] for c in nodes.values()))
+    project.run("docker", "start", *(c["Id"] for service, c in nodes.items() if service != missing))
+    wait_until(lambda: project.healthy() == CLUSTER - {missing}, 300, f"a cluster without {missing}", every=0.2)
+
+
+def check_workers_list_all_coordinators(project):
+    for service, container in project.inspect().items():
+        if service.startswith("worker"):
+            urls = container["Args"][container["Args"].index("--coordinator") + 1].split(",")
+            assert sorted(urls) == [f"http://coordinator-{n}:9100" for n in (1, 2, 3)], service
+
+
 def check_state_across_restarts(project, note):
     """Check that a running sum continues after every container, including the broker, is restarted or recreated."""
     files = ["docker-compose.yml"]
@@ -220,7 +235,11 @@ def check_state_across_restarts(project, note):
     project.compose(files, *PROFILES, "down")
     project.up(files, CLUSTER)
     note.equal("sum after `down` and `up`", add(100), 111)
-    note.equal("state resets", project.api().get("events?kind=state_lost").json["events"], [])
+
+    check_workers_list_all_coordinators(project)
+    restart_without(project, "coordinator-1")  # The two workers that hold the first rule prefer this coordinator.
+    note.equal("sum after a restart without coordinator-1", add(1000), 1111)
+    note.equal("state resets", project.api(2).get("events?kind=state_lost").json["events"], [])
 
 
 def run_tutorial(project, note):
@@ -347,6 +366,7 @@ def check_hardened(project):
             and container["Config"]["User"] not in ("", "root", "0")
         ), service
         assert "no-new-privileges:true" in host["SecurityOpt"], service
+        assert "max-size" in host["LogConfig"]["Config"], service
 
 
 def build(project):
@@ -393,7 +413,7 @@ def build(project):
         )
         note.log(f"7 targets up, {written} rules evaluated")
 
-    @suite.phase(3, "restart: pipeline state survives a restart of every container")
+    @suite.phase(3, "restart: pipeline state survives a restart of every container, also without one coordinator")
     def _(note):
         check_state_across_restarts(project, note)
 

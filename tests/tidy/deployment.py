@@ -72,8 +72,21 @@ def check_compose(root, find):
                 find(name, number, f"waits for {match[1]} to be {match[2]}: no such service or condition")
 
 
+def check_compilations(root, find):
+    """Without buildx, Compose builds all services at once, and runs every stage up to the target of each."""
+    stages = re.findall(r"^FROM \S+ AS (\w+)", (root / DOCKERFILE).read_text(), re.M)
+    compiling = stages[stages.index("build") :]
+    for path in root.glob("docker/docker-compose*.yml"):
+        anchors, services = path.read_text().split("\nservices:\n")
+        default_services = [text for text in re.split(r"^  (?=\w)", services, flags=re.M) if "profiles:" not in text]
+        targets = re.findall(r"target: (\w+)", "".join(default_services))
+        if "build:" in anchors or sum(target in compiling for target in targets) > 1:
+            find(f"docker/{path.name}", 1, "several services would compile perun; give `build:` to only one of them")
+
+
 def check(root, find):
     root = pathlib.Path(root)
     check_dockerfile(root, find)
     check_packages(root, find)
     check_compose(root, find)
+    check_compilations(root, find)

@@ -315,6 +315,7 @@ spec:
               app.kubernetes.io/name: perun
               app.kubernetes.io/instance: perun
               app.kubernetes.io/component: worker
+      terminationGracePeriodSeconds: 60
       containers:
         - name: perun
           image: perun:local

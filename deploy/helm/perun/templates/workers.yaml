@@ -67,6 +67,7 @@ spec:
       annotations: { prometheus.io/scrape: "true", prometheus.io/port: "9090", prometheus.io/scheme: {{ $scheme }} }
     spec:
       {{- include "perun.pod" (list . .Values.workers "worker") | nindent 6 }}
+      terminationGracePeriodSeconds: 60
       containers:
         - name: perun
           {{- include "perun.container" (list . .Values.workers $scheme 9000) | nindent 10 }}
