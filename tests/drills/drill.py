@@ -16,6 +16,9 @@ def quantile(values, q):
 
 QUANTILES = (("p50", 0.5), ("p99", 0.99), ("max", 1.0))
 P99_N_MIN = 300  # A p99 from fewer samples is marked as indicative.
+# The readiness page rates these kinds of gates separately. LIMIT covers times, rates, permitted duplicates and the
+# unsaved events that a crashed broker loses.
+CORRECTNESS, LIMIT = "correctness", "limit"
 
 
 class Drill:
@@ -75,11 +78,13 @@ class Drill:
     def figure(self, name, value, unit):
         self.figures.append({"name": name, "value": value, "unit": unit})
 
-    def gate(self, name, value, limit, unit, n=1, is_exact=False, is_minimum=False):
+    def gate(self, name, value, limit, unit, n=1, is_exact=False, is_minimum=False, kind=None):
         """Require value <= limit, or value >= limit if `is_minimum` is set.
 
         Exact gates are always enforced. Other gates (times and rates) are not enforced in a quick run. With an infinite
-        limit, the value is only reported."""
+        limit, the value is only reported.
+
+        `kind` is CORRECTNESS or LIMIT. It defaults to CORRECTNESS for an exact gate, and to LIMIT for other gates."""
         if limit == float("inf"):
             self.figures.append({"name": name, "value": value, "unit": unit, "n": n})
             return
@@ -92,6 +97,7 @@ class Drill:
                 "unit": unit,
                 "n": n,
                 "is_exact": is_exact,
+                "kind": kind or (CORRECTNESS if is_exact else LIMIT),
                 "relation": ">=" if is_minimum else "<=",
                 "is_met": is_met,
             }

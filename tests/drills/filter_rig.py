@@ -4,7 +4,7 @@ import os
 import time
 
 from tests.drills.disk_probe import DiskProbe
-from tests.drills.drill import QUANTILES, quantile
+from tests.drills.drill import CORRECTNESS, LIMIT, QUANTILES, quantile
 from tests.drills.rig import HANG_S, Rig, wait_for_zero
 from tests.drills.timeline import split
 from tests.harness.filters import INFLIGHT, filter_program
@@ -69,8 +69,18 @@ class FilterRig(Rig):
             yield number
 
     def pause(self, low=0.05, high=0.3):
-        """Let the load run for a random time, so that faults do not align with heartbeats and timers."""
-        self.load.run_for(self.random.uniform(low, high))
+        """Let the load run for a random time, so that faults do not align with heartbeats and timers. The pause
+        lasts at least until the backlog of the previous fault is drained."""
+        end = time.monotonic() + self.random.uniform(low, high)
+        self.wait_drained()
+        self.load.run_for(max(0.0, end - time.monotonic()))
+
+    def wait_drained(self):
+        """Wait until the pipelines have processed their backlogs. Mosquitto 2.0.11 exceeds `inflight` while it delivers
+        a backlog, so a fault at that time can repeat more inputs."""
+        # The second round covers the inputs that were queued during the first.
+        for _ in range(2):
+            self.load.wait_after(range(len(self.names)), time.monotonic_ns())
 
     # ---- Control-plane load ----
 
@@ -109,6 +119,7 @@ class FilterRig(Rig):
             n=n,
             is_minimum=True,
             is_exact=True,
+            kind=LIMIT,
         )
         drill.figure("slowest control-plane operation", found["slowest_ms"], "ms")
         if found["first"]:
@@ -203,6 +214,7 @@ class FilterRig(Rig):
             )
         hit = sum(max(1, len(topics)) for _, _, topics in self.faults)  # Count each fault once per affected pipeline.
         mean = len(result["duplicates"]) / max(1, hit)
+        kind = LIMIT if duplicates_max > 0 else CORRECTNESS
         drill.gate(
             "duplicates per pipeline and fault, max",
             worst,
@@ -210,6 +222,7 @@ class FilterRig(Rig):
             "events",
             is_exact=True,
             n=max(1, len(self.faults)),
+            kind=kind,
         )
         # The number of events in flight at a fault is random. Quick runs therefore enforce the mean only if there are
         # enough samples or no duplicates are allowed.
@@ -220,6 +233,7 @@ class FilterRig(Rig):
             "events",
             is_exact=duplicates_mean_max == 0 or hit >= MEAN_N_MIN,
             n=max(1, hit),
+            kind=kind,
         )
         drill.figure("duplicates", len(result["duplicates"]), "events")
         if result["lost"]:

@@ -121,9 +121,11 @@ def write(drills, path, seconds):
         "failed": sum(d.outcome() in ("FAIL", "ERROR") for d in drills),
         "drills": [d.as_json() for d in drills],
     }
-    path.write_text(json.dumps(content, indent=1) + "\n")
+    # Replace the report atomically, so that an interruption cannot destroy the earlier results.
+    temporary = path.with_name(path.name + ".tmp")
+    temporary.write_text(json.dumps(content, indent=1) + "\n")
+    temporary.replace(path)
     path.with_suffix(".html").write_text(page(drills, about, seconds))
-    print(f"report: {path} and {path.with_suffix('.html')}")
 
 
 def page(drills, about, seconds):

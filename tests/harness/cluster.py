@@ -322,7 +322,9 @@ class Cluster:
         wait_until(all_vote, START_TIMEOUT_S, "all coordinators to become voters")
 
     def api(self):
-        return self.alive()[0].api
+        if not (alive := self.alive()):
+            raise ConnectionError("no coordinator is running")
+        return alive[0].api
 
     def worker(self, worker_id):
         return next(w for w in self.workers if w.id == worker_id)

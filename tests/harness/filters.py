@@ -4,7 +4,8 @@ import itertools
 from .load import Sink, Source, settle
 from .process import wait_until
 
-INFLIGHT = 40  # The default limit of unacknowledged inputs per pipeline, which bounds the duplicates after a kill.
+# The default limit of unacknowledged inputs per pipeline. It bounds the duplicates after a kill without a backlog.
+INFLIGHT = 40
 _numbers = itertools.count(1)
 
 

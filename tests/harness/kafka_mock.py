@@ -209,7 +209,7 @@ class MockCluster(contextlib.ExitStack):
         return self.hide_partitions(response) if api == METADATA else response
 
     def hide_partitions(self, metadata):
-        for name, visible in list(self.partitions.items()):
+        for name, visible in self.partitions.copy().items():
             before, head, rest = metadata.partition(bytes(2) + string(name) + b"\0")
             if head:
                 ends = [4]

@@ -43,7 +43,7 @@ class Sink:
     resubscribes."""
 
     def __init__(self, port, topics, qos=1, client_id="test-sink", host="127.0.0.1", clean=True):
-        self.arrivals = {}  # topic -> {seq: [monotonic times]}
+        self.arrivals = {}  # topic -> {seq: [monotonic times]}. Use arrivals_on() while messages can arrive.
         self.count = 0
         self._changed = threading.Condition()
         self._subscribed = threading.Event()
@@ -65,6 +65,11 @@ class Sink:
             self.arrivals.setdefault(message.topic, {}).setdefault(seq, []).append(now)
             self.count += 1
             self._changed.notify_all()
+
+    def arrivals_on(self, topic):
+        """Returns a copy of the topic's arrivals, which the client's thread does not change."""
+        with self._changed:
+            return {seq: list(times) for seq, times in self.arrivals.get(topic, {}).items()}
 
     def distinct(self, topic=None):
         with self._changed:
@@ -247,7 +252,7 @@ def compare(source, sink, pairs):
     lost, duplicates, expected, received, unexpected = [], [], 0, 0, []
     for topic_in, topic_out in pairs.items():
         wanted = source.expected(topic_in)
-        arrived = sink.arrivals.get(topic_out, {})
+        arrived = sink.arrivals_on(topic_out)
         expected += len(wanted)
         received += sum(len(times) for times in arrived.values())
         lost += sorted(wanted - set(arrived))

@@ -120,9 +120,11 @@ def no_netlink():
     return {"LD_PRELOAD": _build_library("no_netlink.c")}
 
 
-def hung_child():
-    """Returns an environment in which every child that a worker forks for a snapshot hangs."""
-    return {"LD_PRELOAD": _build_library("hung_child.c")}
+def hung_child(lock=None):
+    """Returns an environment in which every child that is forked for a snapshot or a compilation hangs. With `lock`, it
+    hangs only while that file has an exclusive flock."""
+    env = {"LD_PRELOAD": _build_library("hung_child.c")}
+    return env if lock is None else env | {"HUNG_CHILD_LOCK": str(lock)}
 
 
 def faulty_sin():

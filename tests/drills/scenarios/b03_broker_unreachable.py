@@ -3,6 +3,7 @@
 Pipelines must report the outage, coordinators must stay ready, and the reconnect rate must stay low."""
 import time
 
+from tests.drills.drill import LIMIT
 from tests.drills.filter_rig import FilterRig
 from tests.harness.filters import filter_program
 from tests.harness.process import wait_until
@@ -51,6 +52,7 @@ def run(drill):
                 "1/s",
                 n=1,
                 is_exact=True,
+                kind=LIMIT,
             )
             healed = rig.heal("partition")
             flowing = [rig.load.wait_arrival(topic, healed, 30) for topic in everything]

@@ -4,6 +4,7 @@ The worker must limit its reconnect rate, count the session takeovers, and resum
 import threading
 import time
 
+from tests.drills.drill import LIMIT
 from tests.drills.filter_rig import FilterRig
 from tests.harness import load as harness_load
 
@@ -46,7 +47,9 @@ def run(drill):
         rig.settle(
             lost_max=float("inf"), duplicates_max=float("inf"), duplicates_mean_max=float("inf"), is_ordered=False
         )
-    drill.gate("reconnects per second", len(connects) / STEALING_S, RECONNECTS_PER_S_MAX, "1/s", is_exact=True)
+    drill.gate(
+        "reconnects per second", len(connects) / STEALING_S, RECONNECTS_PER_S_MAX, "1/s", is_exact=True, kind=LIMIT
+    )
     drill.gate("cluster events that report the takeover", len(shown), 1, "", is_exact=True, is_minimum=True)
     drill.gate_samples("incident_ms", max=2000)
     drill.gate("takeovers counted by the worker", counted, 1, "", is_exact=True, is_minimum=True)

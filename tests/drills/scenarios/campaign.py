@@ -1,4 +1,5 @@
 """Kill many random workers under load and account for every event. A fault-free baseline runs first."""
+from tests.drills.drill import LIMIT
 from tests.drills.filter_rig import FilterRig
 
 ABOUT = {"id": "campaign", "title": "Worker kill campaign", "n": 200, "quick": 0}
@@ -40,7 +41,15 @@ def run(drill):
             rig.wait_healthy()
             rig.load.wait_sent(before + number * EVENTS_PER_KILL, 30)
         result = rig.settle()
-    drill.gate("duplicates per kill, mean", len(result["duplicates"]) / drill.n, 1, "events", n=drill.n, is_exact=True)
+    drill.gate(
+        "duplicates per kill, mean",
+        len(result["duplicates"]) / drill.n,
+        1,
+        "events",
+        n=drill.n,
+        is_exact=True,
+        kind=LIMIT,
+    )
     drill.gate(
         "events published",
         result["published"],

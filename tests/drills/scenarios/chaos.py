@@ -68,6 +68,7 @@ def run(drill):
         drill.log(f"chaos for {drill.duration or DURATION_S:.0f} s, seed {drill.seed}: {health(rig)}")
         deadline = time.monotonic() + (drill.duration or DURATION_S)
         for name in failures(rig, names):
+            rig.wait_drained()
             started = time.monotonic()
             try:
                 FAILURES[name].inject_fault(drill, rig)

@@ -33,7 +33,7 @@ def wait_moved(rig, primary):
 
 def kill_owner(rig):
     primary, successor = rig.pair()
-    rig.drill.sample("recovery after primary crash", rig.wait_results(rig.kill(primary)[0]))
+    rig.measure_recovery("recovery after primary crash", rig.kill(primary)[0])
     wait_moved(rig, primary)
     rig.drill.check_never("not taken over by the standby", rig.owner() is not successor)
     primary.start()
@@ -41,7 +41,7 @@ def kill_owner(rig):
 
 def kill_standby(rig):
     _, standby = rig.pair()
-    rig.drill.sample("recovery after standby crash", rig.wait_results(rig.kill(standby)[0]))
+    rig.measure_recovery("recovery after standby crash", rig.kill(standby)[0])
     standby.start()
 
 
@@ -62,7 +62,7 @@ def freeze_owner(rig):
     """Freeze the primary until the standby has taken over. The old primary must publish nothing when it resumes."""
     primary = rig.owner()
     moment, _ = rig.freeze(primary)
-    rig.drill.sample("recovery after primary freeze", rig.wait_results(since=moment))
+    rig.measure_recovery("recovery after primary freeze", moment, still_delivers=True)
     wait_moved(rig, primary)
     rig.pause()
     rig.thaw(primary)
@@ -71,7 +71,7 @@ def freeze_owner(rig):
 def freeze_standby(rig):
     _, standby = rig.pair()
     moment, _ = rig.freeze(standby)
-    rig.drill.sample("recovery after standby freeze", rig.wait_results(moment))
+    rig.measure_recovery("recovery after standby freeze", moment)
     rig.thaw(standby)
 
 
@@ -139,7 +139,7 @@ def kill_while_moving(rig):
     time.sleep(rig.random.random() / 100)
     moment, _ = rig.kill(primary)
     request.join()
-    rig.drill.sample("recovery after crash during migration", rig.wait_results(moment))
+    rig.measure_recovery("recovery after crash during migration", moment)
     wait_moved(rig, primary)
     primary.start()
 
@@ -216,7 +216,7 @@ def run(drill, only=(), gates=None, ping_flags=RELAXED_PINGS):
     assert not unknown, f"unknown faults {unknown}; choose from {', '.join(FAULTS)}"
     programs = {"totals": TOTALS, "patterns": PATTERNS}
     flags = {"coordinator_flags": ping_flags, "worker_flags": ping_flags}
-    with StatefulRig(drill, programs, **flags) as rig:
+    with StatefulRig(drill, programs, slow_ms=min(gates.values()) if gates else None, **flags) as rig:
         for _ in drill.repeat():
             for name in rig.random.sample(names, len(names)):
                 started, repeated = time.monotonic(), rig.results.duplicate_count()
@@ -238,6 +238,7 @@ def run(drill, only=(), gates=None, ping_flags=RELAXED_PINGS):
         rig.compare("out/totals", rig.totals(), totals_of(rig.source.sent))
         for topic, wanted in patterns.items():
             rig.compare(topic, rig.results.deduplicated(topic), wanted)
+        rig.report_slow_recoveries()
     for name in list(drill.samples):
         if gates:
             drill.gate_samples(name, **gates)

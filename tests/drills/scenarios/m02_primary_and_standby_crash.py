@@ -1,6 +1,7 @@
 """D-M02: Kill the primary and the standby at the same time, without disks.
 
 The state must be reset exactly once and the loss must be reported. Later results must come from complete windows."""
+from tests.drills.drill import LIMIT
 from tests.drills.rig import HANG_S
 from tests.drills.stateful_rig import TOTALS, WINDOW, StatefulRig
 from tests.harness.filters import INFLIGHT
@@ -62,4 +63,12 @@ def run(drill):
     drill.gate("wrong results", wrong, 0, "", is_exact=True, n=len(received))
     drill.gate("missing or extra resets of the total", abs(begins - 1 - drill.n), 0, "", is_exact=True, n=drill.n)
     drill.gate("inputs missing from the results", missing, drill.n * (WINDOW - 1), "", is_exact=True, n=rig.source.sent)
-    drill.gate("inputs counted twice after a lost ack", again, drill.n * INFLIGHT, "", is_exact=True, n=rig.source.sent)
+    drill.gate(
+        "inputs counted twice after a lost ack",
+        again,
+        drill.n * INFLIGHT,
+        "",
+        is_exact=True,
+        n=rig.source.sent,
+        kind=LIMIT,
+    )

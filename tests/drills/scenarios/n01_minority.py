@@ -20,8 +20,10 @@ SILENT_MS_MAX = 500
 
 
 def takeovers(rig, since):
-    """Count the session takeovers in the broker log, starting at line `since`."""
-    return sum("already connected" in line for line in rig.cluster.broker.process.lines[since:])
+    """Count the session takeovers in the broker log, starting at line `since`. Ignore the separate connections that
+    read the broker's statistics."""
+    lines = rig.cluster.broker.process.lines[since:]
+    return sum("already connected" in line and "-stats " not in line for line in lines)
 
 
 def inject_fault(drill, rig, reaches_broker):

@@ -31,7 +31,7 @@ def run(drill):
         rig.cluster.api().post("connectors", {"name": "probe", "connector_type": "console", "params": {}})
         received, due = 0, 0
         for _ in drill.repeat():
-            rig.load.run_for(1.0)
+            rig.pause(1.0, 1.0)
             victim = rig.loaded_worker()
             stop_event = threading.Event()
             writer = threading.Thread(target=write_probes, args=(drill, rig, stop_event), daemon=True)

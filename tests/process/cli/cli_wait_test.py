@@ -21,7 +21,8 @@ def single():
 def run_blocked(cluster, argv, polled_path, unblock, spec=None):
     """Runs a command that cannot finish until unblock() is called. Calls unblock() once the command has started to
     poll. Returns the exit code and the output."""
-    log, flags = cluster.coordinators[0].process, ["--server", cluster.peer_urls[0], "--wait", "100", "--timeout", "60"]
+    # With this timeout, the server has about 2 s to store its response after the wait. A longer one leaves only 300 ms.
+    log, flags = cluster.coordinators[0].process, ["--server", cluster.peer_urls[0], "--wait", "100", "--timeout", "9"]
     since = len(log.lines)
     with subprocess.Popen(
         [binary(), *argv, *flags], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True

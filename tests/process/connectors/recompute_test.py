@@ -23,6 +23,7 @@ from tests.harness.site import Site
 GUIDE = (ROOT / "docs/how-to/recompute.md").read_text()
 CORRECT, REPLACE, REPUBLISH = re.findall(r"^```sh\n(.*?)^```$", GUIDE, re.M | re.S)
 AHEAD_MS = 200
+BACKLOG_REFUSAL = "backlog would overwrite the corrected rows"
 # The rule of the guide with short windows, and a second stream for InfluxDB.
 RULE = (
     re.search(r"^```vpl\n(.*?)^```$", GUIDE, re.M | re.S)[1]
@@ -78,6 +79,12 @@ class DatabaseSite(Site):
         }
 
     def shell(self, script):
+        """Repeats a delivery that is refused for a backlog. A slow commit in the database is enough to cause one."""
+        return wait_until(
+            lambda: BACKLOG_REFUSAL not in (done := self.shell_once(script)).stderr and done, 60, "an empty backlog"
+        )
+
+    def shell_once(self, script):
         options = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True, "timeout": 120}
         return subprocess.run(["sh", "-ec", script], cwd=self.folder, env=self.environment(), check=False, **options)
 
@@ -304,9 +311,9 @@ def test_backlog_of_the_pipeline_is_refused(site):
     site.db.sql("ALTER TABLE queued RENAME TO hidden")
     site.send("queued/a", {"n": 1})
     wait_until(lambda: "queued/p" in site.shell("perun get backlogs").stdout, 60, "the backlog", every=0.3)
-    done = site.shell(f"PERUN_SECRET_DB={PASSWORD} perun simulate queued/p --since 1h --deliver referenced --yes")
+    done = site.shell_once(f"PERUN_SECRET_DB={PASSWORD} perun simulate queued/p --since 1h --deliver referenced --yes")
     site.cluster.api().discard_group("queued")
-    assert done.returncode == 1 and "backlog would overwrite the corrected rows" in done.stderr, done.stderr
+    assert done.returncode == 1 and BACKLOG_REFUSAL in done.stderr, done.stderr
 
 
 def test_confirmed_delivery_counts_rejected_rows_and_survives_a_lost_connection(site, readings):

@@ -178,6 +178,7 @@ def test_a_replay_equals_the_live_results(plant, is_shared):
     primary.kill()
     plant.send(20)
     plant.settle()
+    cluster.wait_running()  # The outputs can arrive before the coordinator has recorded the start.
     outputs, log = plant.simulate("g/p", "--since", since)
     replayed = [json.loads(line.split("\t")[1]) for line in outputs if line.startswith("out/each")]
     assert replayed == plant.live()[1:] and "idle or down" in log
@@ -282,17 +283,22 @@ def test_restarts_missing_files_and_damage_are_named_as_gaps(plant):
         worker.start()
         plant.cluster.wait_recovered()
     plant.fill_files(3)
+    missing = plant.sent
+    plant.fill_files(3)
     records = plant.inputs()
     assert sequence(records) == list(range(1, plant.sent + 1)) and gaps(records) == [DOWNTIME, DOWNTIME]
 
     files = plant.files()
-    files[-2].unlink()
+    # The inputs that arrive during a compaction are in two files, so the loss of one file need not leave a gap.
+    for file in files:
+        if b'"seq": %d,' % missing in file.read_bytes():
+            file.unlink()
     content = bytearray(files[0].read_bytes())
     content[content.index(b'"seq": 3,')] ^= 1
     files[0].write_bytes(content)
     records = plant.inputs()
     assert gaps(records) == [DAMAGED, DOWNTIME, DOWNTIME, MISSING]
-    assert 3 not in sequence(records) and sequence(records) == sorted(set(sequence(records)))
+    assert {3, missing}.isdisjoint(sequence(records)) and sequence(records) == sorted(set(sequence(records)))
     log = plant.simulate("g/p", "--since", "1h")[1]
     assert "is damaged" in log and "evicted, or not stored" in log
 

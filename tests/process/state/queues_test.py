@@ -55,7 +55,7 @@ class OtherBroker:
         self.fail, self.recover = self.bridge.cut, self.bridge.open
 
     def received(self):
-        return [seq for seq, times in list(self.sink.arrivals.get("far", {}).items()) for _ in times]
+        return [seq for seq, times in self.sink.arrivals_on("far").items() for _ in times]
 
 
 class Database:

@@ -1,12 +1,15 @@
 """Tests the command line and the reports of the drill runner."""
 import json
 import re
+import runpy
 import subprocess
+import types
 
 import pytest
 
 from tests.drills import readiness, report
-from tests.drills.drill import Drill
+from tests.drills.drill import LIMIT, Drill
+from tests.drills.stateful_rig import control_delays_ms
 from tests.harness.process import ROOT
 
 RUNNER = ROOT / "tests/drills/run"
@@ -44,10 +47,12 @@ def test_readiness_page_is_up_to_date():
 
 
 def test_a_report_replaces_the_results_of_its_own_drills(tmp_path):
-    def run(lost, n):
+    def run(lost, n, duplicates=0, problem=None):
         drill = Drill({"id": "D-W01", "title": "Crash detection"}, n, 7)
         drill.confirm_fault("SIGKILL", True)
         drill.gate("lost", lost, 0, "events", n=1000, is_exact=True)
+        drill.gate("duplicates", duplicates, 40, "", is_exact=True, kind=LIMIT)
+        drill.problem = problem
         drill.samples["elsewhere_ms"] = [1.0] * n
         drill.gate_samples("elsewhere_ms", p99=250)
         report.write([drill], tmp_path / "r.json", 1.0)
@@ -59,18 +64,39 @@ def test_a_report_replaces_the_results_of_its_own_drills(tmp_path):
         return readiness.rows_of(page.read_text())
 
     page = tmp_path / "page.md"
-    page.write_text("| `D-W02` Worker crash | passed | 0 of 5 events lost | 300 | load 1, perun 0.1.0 (abc) |\n")
+    page.write_text("| `D-W02` Worker crash | correct | met | 0 of 5 events lost | 300 | load 1, perun 0.1.0 (abc) |\n")
     rows = run(lost=0, n=300)
     assert (
-        "| passed | 0 of 1,000 events lost; elsewhere 1.0 / 1.0 / 1.0 ms | 300 |" in rows["D-W01"]
+        "| correct | met | 0 of 1,000 events lost; elsewhere 1.0 / 1.0 / 1.0 ms | 300 |" in rows["D-W01"]
         and "0 of 5 events lost" in rows["D-W02"]
     )
     assert re.search(r"These results are from perun 0\.1\.0 and perun [\d.]+\.\n", page.read_text())
-    assert "| passed (short run) |" in run(lost=0, n=20)["D-W01"]
+    assert "| correct (short run) | not checked |" in run(lost=0, n=20)["D-W01"]
     assert (
-        "| **failed** | **lost: 3 events**; 3 of 1,000 events lost" in run(lost=3, n=300)["D-W01"]
+        "| **wrong** | met | **lost: 3 events** (limit 0); 3 of 1,000 events lost" in run(lost=3, n=300)["D-W01"]
         and "**no-go**: D-W01" in page.read_text()
     )
+    assert "| correct | **missed** | **duplicates: 41** (limit 40)" in run(lost=0, n=300, duplicates=41)["D-W01"]
+    summary = "| 2 of 10; 8 not run | 1 of 10; **missed**: D-W01; 8 not run | **limits missed**: D-W01 |"
+    assert summary in page.read_text()
+    assert "| **aborted** | not checked |" in run(lost=0, n=300, problem="WaitTimeout")["D-W01"]
+    assert readiness.rating(["D-W02"], rows) == "**go**" and readiness.rating(["D-W02", "D-W03"], rows) == "incomplete"
+
+
+def test_an_interrupted_run_keeps_its_finished_results(tmp_path, monkeypatch):
+    def run(drill):
+        if drill.id == "second":
+            raise KeyboardInterrupt
+        drill.confirm_fault("SIGKILL", True)
+
+    found = {i: types.SimpleNamespace(ABOUT={"id": i, "title": i, "n": 1}, run=run) for i in ("first", "second")}
+    main = runpy.run_path(str(RUNNER))["main"]
+    main.__globals__.update(scenarios=lambda: found, build=lambda: None, enter_namespaces=lambda: None)
+    monkeypatch.setattr("sys.argv", ["run", "all", "--json", str(tmp_path / "r.json")])
+    with pytest.raises(KeyboardInterrupt):
+        main()
+    saved = json.loads((tmp_path / "r.json").read_text())["drills"]
+    assert [(drill["id"], drill["outcome"]) for drill in saved] == [("first", "PASS")]
 
 
 @pytest.mark.parametrize(
@@ -85,6 +111,13 @@ def test_unknown_drill_is_rejected_before_anything_runs(monkeypatch):
     monkeypatch.setenv("PERUN_BINARY", "/nowhere")
     code, out, errors = run_drills("run", "D-X99")
     assert (code, out, errors) == (1, "", "unknown drill D-X99; see tests/drills/run list\n")
+
+
+def test_control_delays_cover_only_the_recovery():
+    sent_at, received_at = [0, 10, 11, 14, 30], {0: 9, 1: 11, 2: 13, 3: 25}
+    assert control_delays_ms(sent_at, received_at, 9, 15) == (3000, 2000)
+    assert control_delays_ms(sent_at, received_at, 15, 20) == (5000, 0)
+    assert control_delays_ms(sent_at, received_at, 29, 31) == (1000, 1000)
 
 
 def test_the_report_splits_each_failover_into_its_four_parts(tmp_path):

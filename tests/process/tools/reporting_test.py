@@ -118,12 +118,17 @@ def test_every_skip_is_listed_with_its_reason(capsys, tmp_path):
     assert from_pytest.endswith("a_test.py:3: no broker")
 
 
-def test_core_and_rest_together_run_every_command_once():
-    core, rest, everything = (
+def test_lint_core_and_rest_together_run_every_command_once():
+    lint, core, rest, everything = (
         [(job.build, title) for job in suites.select_jobs([name], "release") for title in job.commands]
-        for name in ("core", "rest", "all")
+        for name in ("lint", "core", "rest", "all")
     )
-    assert sorted(core + rest) == sorted(set(everything))
+    assert sorted(lint + core + rest) == sorted(set(everything))
+
+
+def test_each_part_of_ci_installs_only_its_own_packages():
+    parts = [suites.select_jobs([name], "release") for name in ("lint", "core", "rest")]
+    assert [suites.package_set(jobs) for jobs in parts] == ["lint", "core", "test"]
 
 
 def test_the_demo_reports_each_kind_of_error():
