@@ -4,7 +4,7 @@
 sets:
   core     the default: tidy, unit, lang, demo, the simulated ops test and the main api and process tests
   all      every suite, including the runs with sanitizers
-  rest     all without core
+  rest     all without lint and core
 
 suites (BUILD:SUITE selects a build, as in asan:unit):
   lint     formatters and linters
@@ -88,6 +88,8 @@ CORE_FILES = {
         "state/state",
     ],
 }
+# These scripts take long, so each runs with only one build.
+LANG_SCRIPT_BUILDS = {"equivalent_rules.py": "release", "neutral_operators.py": "release", "hostile/run.py": "asan"}
 THREADED_UNITS = ["unit_worker_host", "unit_worker_connectors", "unit_worker_connectors_mqtt"]
 NETWORK_UNITS = [*THREADED_UNITS, "unit_worker_agent", "unit_worker_api", "unit_raft", "unit_common_net"]
 # These drills have enough faults to enforce the mean number of QoS 1 duplicates. That number grows with the latency of
@@ -212,6 +214,7 @@ def suite_jobs(suite, build):
                 cpu_job(title, [PYTHON, TESTS / "lang" / script, folder / "perun"], "perun")
                 for title, script in (
                     ("lang", "run.py"),
+                    ("hostile programs", "hostile/run.py"),
                     ("random programs", "random_programs.py"),
                     ("quoted numbers", "quoted_numbers.py"),
                     ("random alarms", "random_alarms.py"),
@@ -225,9 +228,10 @@ def suite_jobs(suite, build):
                     ("local time", "local_time.py"),
                     ("meters", "meters.py"),
                     ("quoted keys", "quoted_keys.py"),
+                    ("suggested rewrites", "suggested_rewrites.py"),
                     ("SQL pairs", "from_sql.py"),
                 )
-                if script not in ("equivalent_rules.py", "neutral_operators.py") or build == "release"  # Too slow.
+                if LANG_SCRIPT_BUILDS.get(script, build) == build
             ]
         case "api":
             return pytest_jobs(suite, build, TESTS.glob("api/*_test.py"))
@@ -280,8 +284,8 @@ def named_jobs(name, build):
         case "all":
             return select_jobs(ALL_SUITES, build)
         case "rest":
-            core = named_jobs("core", build)
-            return [job for job in named_jobs("all", build) if job not in core]
+            earlier = select_jobs(["lint", "core"], build)
+            return [job for job in named_jobs("all", build) if job not in earlier]
     return suite_jobs(name, build)
 
 
@@ -464,9 +468,16 @@ def omitted_suites(jobs, build):
     return names
 
 
+def package_set(jobs):
+    """Returns the smallest package set of .ci/install that the jobs require."""
+    for name in ("lint", "core"):
+        if all(job in named_jobs(name, job.build) for job in jobs):
+            return name
+    return "test"
+
+
 def install_packages(jobs):
-    is_core = all(job in named_jobs("core", job.build) for job in jobs)
-    if subprocess.run([ROOT / ".ci/install", "core" if is_core else "test"], check=False).returncode != 0:
+    if subprocess.run([ROOT / ".ci/install", package_set(jobs)], check=False).returncode != 0:
         raise SystemExit("cannot install the packages that the tests require")
 
 

@@ -16,8 +16,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # The two halves of .ci/run.
-        set: [core, rest]
+        # The three parts of .ci/run.
+        set: [lint, core, rest]
     container:
       image: debian:12
       # The tests create network namespaces, and the job runs its own Docker engine.
