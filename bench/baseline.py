@@ -1,4 +1,4 @@
-"""Provides the binary of the previous release, which benchmarks run beside the current build."""
+"""Provides the binary of release 0.3.0, which benchmarks run beside the current build."""
 import functools
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""Compares `perun run` with the previous release: device writes, CPU time, idle cost, a slow disk and takeovers.
+"""Compares `perun run` with release 0.3.0: device writes, CPU time, idle cost, a slow disk and takeovers.
 
 Each build has its own broker. The measurements alternate, so that other load on the machine affects both equally. A run
 fails unless every result is correct and arrives exactly once. TMPDIR must be on a disk."""

@@ -81,7 +81,7 @@ def hand_over_and_kill(cluster, traffic, worker):
     """`worker` is the only one with its version, so each handover and failover changes the version."""
     hand_over(cluster, traffic, worker)
     with traffic.pause:  # All standbys stay in sync, so all rules fail over.
-        traffic.first_results("rain", (traffic.count - 1) // 8)
+        traffic.first_results("null_ids", (traffic.count - 1) // 8)
         cluster.wait_standbys("site", 90)
         worker.kill()
     traffic.verify()

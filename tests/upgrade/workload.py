@@ -7,18 +7,13 @@ from tests.harness.site import Site, rule, sums
 
 HOUR_MS = 3_600_000
 START_MS = 1_609_461_000_000  # 00:30 UTC. Each input is one hour later, and eight inputs are a shift.
-RAIN = [20, 21, 0, 5, 5, 5, 5, 5]  # Restarts, and then rests.
-REFILL = [100, 101, 0, 1, 2, 3, 3, 200]  # Restarts, and then jumps far beyond its old level.
+HOURS_WITHOUT_ID = (3, 4)
 FACTORS = [3, 5, 7]
 
 
 def timed(name, connector, operators, payload):
     source = f'stream S = E.from({connector}, topic: "in/x", time: ts)'
     return f'{source}{operators}.to({connector}, topic: "out/{name}", qos: 2, payload: {payload})'
-
-
-def per_shift(name, operators, payload):
-    return timed(name, "changed", ".partition_by(shift).window(8h)" + operators, payload)
 
 
 # The rules of each connector share a feed. Both versions compute the same results for these.
@@ -35,12 +30,15 @@ SAME = {
 # A standby of the other version diverges from this feed in every shift.
 DIVERGING = {
     "neighbor": rule("neighbor", source="changed", sink="changed"),
-    "rain": per_shift("rain", ".aggregate(shift, used: increase(rain))", "[shift, used]"),
-    "refill": per_shift("refill", ".aggregate(shift, used: increase(refill))", "[shift, used]"),
-    "few": per_shift("few", ".aggregate(n: count()).alarm(when: n < 10)", "[key, n]"),
+    "null_ids": timed(
+        "null_ids",
+        "changed",
+        ".partition_by(shift).distinct(id, keep: 1d).window(8h).aggregate(shift, n: count())",
+        "[shift, n]",
+    ),
 }
-# The result of each shift in the previous release and in this version. Only `few` differs from 0.4.1.
-CHANGED_RESULTS = {"rain": (1 + 5, 1 + 5), "refill": (1 + 200, 1 + 200), "few": (0, 8)}
+# The result of each shift in the previous release and in this version. 0.5.0 drops the second input without an id.
+CHANGED_RESULTS = {"null_ids": (7, 8)}
 
 
 def write_site(folder, broker):
@@ -79,7 +77,7 @@ class Traffic(Site):
     def _run(self):
         while not self._stopped.wait(0.05):
             shift, hour = divmod(self.count, 8)
-            fields = {"shift": shift, "rain": RAIN[hour], "refill": REFILL[hour], **self.extra}
+            fields = {"shift": shift, "id": None if hour in HOURS_WITHOUT_ID else hour, **self.extra}
             with self.pause:
                 self.send("in/x", {"seq": self.count, "ts": START_MS + self.count * HOUR_MS, **fields})
                 self.count += 1
