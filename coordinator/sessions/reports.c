@@ -43,6 +43,7 @@ struct pending {
     bool has_volatile_inputs, has_removed_alarms;
     uint64_t standby, standby_lost;
     bool is_early; /* The report is counted in counts.pending_early. */
+    bool is_final; /* The session has ended, so the report cannot wait for a batch or a retry. */
     uint64_t since_ms;
     uint64_t send_at_ms; /* Earliest time to send the report, or 0 for immediately. */
 };
@@ -113,7 +114,7 @@ static const struct control *control_of(const struct reports *reports)
     return backend_control(reports->backend);
 }
 
-static bool has_unrecorded_loss(const struct reports *reports, const struct pending *pending)
+static bool has_unrecorded_session_loss(const struct reports *reports, const struct pending *pending)
 {
     const struct instance *instance =
         pending->sessions_lost == 0 ? NULL : control_instance(control_of(reports), pending->pipeline_id);
@@ -139,7 +140,7 @@ void reports_add(struct reports *reports, const char *worker_id, uint64_t sessio
         reports->counts.stale++;
         return;
     }
-    if (report->epoch > pending->epoch && has_unrecorded_loss(reports, pending)) {
+    if (report->epoch > pending->epoch && has_unrecorded_session_loss(reports, pending)) {
         rekey_by_epoch(reports, pending);
         pending = pending_of(reports, worker_id, report);
     }
@@ -166,20 +167,6 @@ void reports_add(struct reports *reports, const char *worker_id, uint64_t sessio
     pending->since_ms = now_ms;
     pending->send_at_ms = 0;
     move_to(&reports->fresh, pending);
-}
-
-static void discard_worker(struct reports *reports, const struct list *list, const char *worker_id)
-{
-    LIST_EACH (node, list) {
-        struct pending *pending = container_of(node, struct pending, node);
-        if (pending->state != RUN_CRASHED && strcmp(pending->worker_id, worker_id) == 0) pending_free(reports, pending);
-    }
-}
-
-void reports_discard_worker(struct reports *reports, const char *worker_id)
-{
-    discard_worker(reports, &reports->fresh, worker_id);
-    discard_worker(reports, &reports->waiting, worker_id);
 }
 
 /* ---- Checking session records ---- */
@@ -268,7 +255,7 @@ static bool is_due(const struct instance *instance, const struct pending *pendin
                              instance->target.worker->incoming_count >= BULK_MIGRATION_MIN;
     bool may_wait = (only_updates_error && arrived_in_current_period(pending, ERROR_BATCH_MS, now_ms)) ||
                     (is_bulk_migration && arrived_in_current_period(pending, REPORT_RECHECK_MS, now_ms));
-    return !may_wait && now_ms >= pending->send_at_ms;
+    return pending->is_final || (!may_wait && now_ms >= pending->send_at_ms);
 }
 
 enum verdict { VERDICT_SEND, VERDICT_WAIT, VERDICT_EARLY, VERDICT_DROP };
@@ -364,15 +351,15 @@ static void defer_early(struct reports *reports, struct pending *pending)
     move_to(&reports->waiting, pending);
 }
 
-/* Fills `due` with as many sendable reports as fit in one command, and moves them from `fresh` to `waiting`. Returns
+/* Fills `due` with as many sendable reports as fit in one command, and moves them from `list` to `waiting`. Returns
  * their number. */
-static uint32_t take_due(struct reports *reports, const struct pending **due, uint64_t now_ms)
+static uint32_t take_due(struct reports *reports, const struct list *list, const struct pending **due, uint64_t now_ms)
 {
     const struct control *control = control_of(reports);
     uint32_t count = 0;
     size_t bytes = 0;
-    while (!list_is_empty(&reports->fresh) && count < REPORTS_PER_COMMAND_MAX && bytes < LIMIT_FACTS_BYTES) {
-        struct pending *pending = container_of(reports->fresh.next, struct pending, node);
+    while (!list_is_empty(list) && count < REPORTS_PER_COMMAND_MAX && bytes < LIMIT_FACTS_BYTES) {
+        struct pending *pending = container_of(list->next, struct pending, node);
         enum verdict verdict = evaluate(control, pending, now_ms);
         if (verdict == VERDICT_DROP) {
             drop(reports, pending);
@@ -394,13 +381,10 @@ static uint32_t take_due(struct reports *reports, const struct pending **due, ui
 
 static void on_done(void *arg, int status, int result);
 
-/* Sends one command at a time. Reports that arrive meanwhile are batched into the next command, which saves log
- * entries. */
-static void send_batch(struct reports *reports, uint64_t now_ms)
+static void propose_due(struct reports *reports, const struct list *list, uint64_t now_ms)
 {
     const struct pending *due[REPORTS_PER_COMMAND_MAX];
-    if (reports->in_flight > 0 && now_ms - reports->sent_ms < REPORT_RETRY_MS) return;
-    uint32_t count = take_due(reports, due, now_ms);
+    uint32_t count = take_due(reports, list, due, now_ms);
     if (count == 0) return;
     struct command *command = command_new(COMMAND_REPORTED, clock_wall_ms(), reports->backend->node_id);
     command->reported.reports.items = command_items(command, count, sizeof(struct command_report));
@@ -409,6 +393,14 @@ static void send_batch(struct reports *reports, uint64_t now_ms)
     reports->in_flight++;
     reports->sent_ms = now_ms;
     leader_rpc_propose(reports->leader_rpc, command, on_done, reports);
+}
+
+/* Sends one command at a time. Reports that arrive meanwhile are batched into the next command, which saves log
+ * entries. */
+static void send_batch(struct reports *reports, uint64_t now_ms)
+{
+    if (reports->in_flight == 0 || now_ms - reports->sent_ms >= REPORT_RETRY_MS)
+        propose_due(reports, &reports->fresh, now_ms);
 }
 
 /* After a failed proposal, retries the reports sooner. After a successful proposal, they are dropped once this node has
@@ -425,6 +417,42 @@ static void on_done(void *arg, int status, int result)
             pending->send_at_ms = now_ms + REPORT_RETRY_FAILED_MS;
     }
     send_batch(reports, now_ms);
+}
+
+/* ---- Ending a session ---- */
+static bool has_unrecorded_state_loss(const struct reports *reports, const struct pending *pending)
+{
+    const struct instance *instance = control_instance(control_of(reports), pending->pipeline_id);
+    return instance != NULL && pending->state_lost != NULL && pending->epoch > instance->state_lost_epoch;
+}
+
+/* Moves the worker's reports of unrecorded losses from `list` to `losses`, and discards its other reports. Crash
+ * reports stay, because they are also applied after the worker is lost. */
+static void take_losses(struct reports *reports, const struct list *list, const char *worker_id, struct list *losses)
+{
+    LIST_EACH (node, list) {
+        struct pending *pending = container_of(node, struct pending, node);
+        if (pending->state == RUN_CRASHED || strcmp(pending->worker_id, worker_id) != 0) continue;
+        pending->is_final =
+            has_unrecorded_session_loss(reports, pending) || has_unrecorded_state_loss(reports, pending);
+        if (pending->is_final)
+            move_to(losses, pending);
+        else
+            pending_free(reports, pending);
+    }
+}
+
+void reports_end_session(struct reports *reports, const char *worker_id, uint64_t now_ms)
+{
+    struct list losses;
+    list_init(&losses);
+    take_losses(reports, &reports->waiting, worker_id, &losses);
+    take_losses(reports, &reports->fresh, worker_id, &losses);
+    while (!list_is_empty(&losses)) propose_due(reports, &losses, now_ms);
+    LIST_EACH (node, &reports->waiting) {
+        struct pending *pending = container_of(node, struct pending, node);
+        if (pending->is_final) pending_free(reports, pending);
+    }
 }
 
 void reports_count(const struct reports *reports, struct reports_counts *out)

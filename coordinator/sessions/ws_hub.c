@@ -179,7 +179,7 @@ static void session_report_end(struct ws_session *s, enum worker_reason cause)
                        : cause == WORKER_REASON_STOPPED ? "stopped"
                                                         : worker_reason_name(cause);
     if (!session_detach(s, name) || cause == WORKER_REASON_NONE) return;
-    reports_discard_worker(hub->reports, s->worker_id);
+    reports_end_session(hub->reports, s->worker_id, clock_monotonic_ms());
     report_closed(hub, s->worker_id, s->session, cause);
     if (s->previous_session != 0) report_closed(hub, s->worker_id, s->previous_session, cause);
 }
@@ -189,7 +189,7 @@ static void session_release(struct ws_session *s, const char *cause)
 {
     struct ws_hub *hub = s->hub;
     if (!session_detach(s, cause)) return;
-    reports_discard_worker(hub->reports, s->worker_id);
+    reports_end_session(hub->reports, s->worker_id, clock_monotonic_ms());
     hub->on_change(hub->self);
 }
 
@@ -607,7 +607,7 @@ static void rest_check(struct ws_hub *hub, struct rest_session *rest, uint64_t n
                                    ? WORKER_REASON_NONE
                                    : liveness_own_overdue(liveness_of(hub), rest->session, now);
     if (cause != WORKER_REASON_NONE) {
-        reports_discard_worker(hub->reports, rest->worker_id);
+        reports_end_session(hub->reports, rest->worker_id, now);
         report_closed(hub, rest->worker_id, rest->session, cause);
     }
     if (cause == WORKER_REASON_NONE && !is_replaced && !is_leaderless) return;
@@ -655,7 +655,7 @@ static void rest_end_if_revoked(struct ws_hub *hub, struct rest_session *rest)
     if (worker == NULL ||
         auth_worker_refusal(&hub->backend->keys, text_of(worker->api_key), worker->id, NULL, &why) == NULL)
         return;
-    reports_discard_worker(hub->reports, rest->worker_id);
+    reports_end_session(hub->reports, rest->worker_id, clock_monotonic_ms());
     report_closed(hub, rest->worker_id, rest->session, WORKER_REASON_CLOSED);
     liveness_released(liveness_of(hub), rest->session, clock_monotonic_ms());
     rest_session_free(hub, rest);

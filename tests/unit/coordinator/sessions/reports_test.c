@@ -272,7 +272,7 @@ TEST(report_for_an_unknown_pipeline_is_deferred_unless_it_is_a_stop)
     CHECK_INT(fixture.count, 1);
     CHECK_INT(reported(&fixture, 0), 1);
     commit(&fixture, 0);
-    reports_discard_worker(fixture.reports, "w-1");
+    reports_end_session(fixture.reports, "w-1", fixture.now_ms);
     fixture_close(&fixture);
 }
 
@@ -358,7 +358,7 @@ TEST(crash_report_outlives_the_session_of_its_worker)
     add_report(&fixture, &(struct run_report){.pipeline_id = instance->pipeline_id, .epoch = 1, .state = RUN_CRASHED});
     wake(&fixture);
     CHECK_INT(fixture.count, 1); /* The crash report waits for the first proposal. */
-    reports_discard_worker(fixture.reports, "w-1");
+    reports_end_session(fixture.reports, "w-1", fixture.now_ms);
     CHECK_INT(counts_of(&fixture).pending, 1);
     commit(&fixture, 0);
     wake(&fixture);
@@ -367,5 +367,51 @@ TEST(crash_report_outlives_the_session_of_its_worker)
     wake(&fixture);
     CHECK_INT(instance->crashed_epoch, 1);
     CHECK_INT(counts_of(&fixture).pending, 0);
+    fixture_close(&fixture);
+}
+
+/* Ends the worker's session while `report` waits for an earlier proposal. Returns the instance of the report. */
+static const struct instance *end_session_after(struct fixture *fixture, struct run_report report)
+{
+    deploy_and_report(fixture, "a");
+    wake(fixture);
+    const struct instance *instance = group_instance(control_group(fixture->state.control, "a"), "p");
+    report.pipeline_id = instance->pipeline_id;
+    report.epoch = 1;
+    report.seq = 2;
+    add_report(fixture, &report);
+    deploy_and_report(fixture, "b");
+    wake(fixture);
+    reports_end_session(fixture->reports, "w-1", fixture->now_ms);
+    wake(fixture);
+    return instance;
+}
+
+TEST(losses_are_proposed_when_the_session_of_their_worker_ends)
+{
+    const struct run_report losses[] = {{.state = RUN_RUNNING, .sessions_lost = 1},
+                                        {.state = RUN_RUNNING, .state_lost = "the journal is unreadable"}};
+    for (size_t i = 0; i < ARRAY_COUNT(losses); i++) {
+        struct fixture fixture;
+        fixture_open(&fixture);
+        const struct instance *instance = end_session_after(&fixture, losses[i]);
+        CHECK_INT(counts_of(&fixture).pending, 0);
+        CHECK_INT(fixture.count, 2);
+        CHECK_INT(reported(&fixture, 1), 1);
+        commit(&fixture, 0);
+        commit(&fixture, 1);
+        CHECK_INT(instance->sessions_lost, losses[i].sessions_lost);
+        CHECK_INT(instance->states_lost, losses[i].state_lost != NULL);
+        fixture_close(&fixture);
+    }
+}
+
+TEST(session_that_ends_without_a_loss_causes_no_proposal)
+{
+    struct fixture fixture;
+    fixture_open(&fixture);
+    (void)end_session_after(&fixture, (struct run_report){.state = RUN_RUNNING});
+    CHECK_INT(counts_of(&fixture).pending, 0);
+    CHECK_INT(fixture.count, 1);
     fixture_close(&fixture);
 }
