@@ -44,6 +44,15 @@ docker compose restart $coordinators
 """
 
 
+def is_compose_v2():
+    return os.environ["COMPOSE"] == "docker compose"
+
+
+def is_leaked(network):
+    """Return True if a bug in Docker prevents the removal of this unused network. Remove any other unused network."""
+    return subprocess.run([ROOT / "tests/harness/is-leaked.sh", network], check=False).returncode == 0
+
+
 class Project:
     def __init__(self, name, results):
         self.name, self.results = name, results
@@ -59,14 +68,17 @@ class Project:
         }
 
     def run(self, *argv):
-        with open(self.results / "compose.log", "a", encoding="utf-8") as log:
+        with open(self.results / "compose.log", "a+", encoding="utf-8", errors="replace") as log:
             log.write(f"$ {' '.join(argv)}\n")
             log.flush()
+            start = log.tell()
             done = subprocess.run(
                 argv, env=self.environment, stdout=subprocess.PIPE, stderr=log, text=True, check=False
             )
+            log.seek(start)
+            output = done.stdout[-500:] + log.read()[-500:]
             log.write(done.stdout)
-        assert done.returncode == 0, f"{' '.join(argv)} exited with status {done.returncode}: {done.stdout[-500:]}"
+        assert done.returncode == 0, f"{' '.join(argv)} exited with status {done.returncode}: {output!r}"
         return done.stdout
 
     def compose(self, files, *argv):
@@ -78,16 +90,20 @@ class Project:
 
     def up(self, files, services):
         """Start the services and wait until they are healthy. docker-compose 1.29 has no --wait, so it is polled."""
-        is_v2 = os.environ["COMPOSE"] == "docker compose"
+        is_v2 = is_compose_v2()
         self.compose(files, "up", "-d", "--no-build", *(["--wait"] if is_v2 else []))
         if is_v2:
             assert self.healthy() == services, f"after `up --wait`, the healthy services are {sorted(self.healthy())}"
         else:
             wait_until(lambda: self.healthy() == services, 300, f"exactly {sorted(services)} to be healthy", every=0.2)
 
+    def ids(self, *listing):
+        """Return the ids of the project's resources from a Docker command such as `volume ls`."""
+        return self.run("docker", *listing, "-q", "--filter", f"label=com.docker.compose.project={self.name}").split()
+
     def inspect(self):
         """Return service name -> `docker inspect` result for the running containers."""
-        ids = self.run("docker", "ps", "-q", "--filter", f"label=com.docker.compose.project={self.name}").split()
+        ids = self.ids("ps")
         found = json.loads(self.run("docker", "inspect", *ids)) if ids else []
         return {c["Config"]["Labels"]["com.docker.compose.service"]: c for c in found}
 
@@ -95,23 +111,29 @@ class Project:
         return {s for s, c in self.inspect().items() if c["State"].get("Health", {}).get("Status") == "healthy"}
 
     def left(self):
-        project_filter = ["--filter", f"label=com.docker.compose.project={self.name}"]
-        return sum(
-            (
-                self.run("docker", *what, *project_filter).split()
-                for what in (("ps", "-aq"), ("network", "ls", "-q"), ("volume", "ls", "-q"))
-            ),
-            [],
-        )
+        """Return the remaining resources, except for leaked networks. Like is_leaked, this removes unused networks."""
+        networks = [network for network in self.ids("network", "ls") if not is_leaked(network)]
+        return self.ids("ps", "-a") + networks + self.ids("volume", "ls")
+
+    def compose_down(self, files, *flags, profiles=()):
+        """Run `down`, which may fail only because Docker has leaked the network."""
+        try:
+            self.compose(files, *profiles, "down", *flags)
+        except AssertionError as error:
+            if "has active endpoints" not in str(error) or not is_leaked(f"{self.name}_default"):
+                raise
+            if "-v" in flags and not is_compose_v2():  # docker-compose 1.29 exits before it removes the volumes.
+                for volume in self.ids("volume", "ls"):
+                    self.run("docker", "volume", "rm", volume)
 
     def clear(self):
         """Remove services that remain because an earlier phase failed or the shutdown phase was skipped."""
         # Each file declares different volumes.
         for file in FILES if self.left() else ():
-            self.compose([file], *PROFILES, "down", "-v", "-t", "5", "--remove-orphans")
+            self.compose_down([file], "-v", "-t", "5", "--remove-orphans", profiles=PROFILES)
 
     def down(self, note, files, *profiles):
-        self.compose(files, *profiles, "down", "-v", "-t", "5")
+        self.compose_down(files, "-v", "-t", "5", profiles=profiles)
         note.equal("containers, networks and volumes left after `down`", len(self.left()), 0)
 
     def api(self, number=1, key=None):
@@ -232,7 +254,7 @@ def check_state_across_restarts(project, note):
     wait_until(lambda: project.healthy() >= CLUSTER, 300, "the restarted services to be healthy", every=0.2)
     note.equal("sum after `restart`", add(10), 11)
 
-    project.compose(files, *PROFILES, "down")
+    project.compose_down(files, profiles=PROFILES)
     project.up(files, CLUSTER)
     note.equal("sum after `down` and `up`", add(100), 111)
 
@@ -354,7 +376,7 @@ def check_upgrades(parent, note, is_site):
     wait_until(lambda: project.shell(members).count(" voter") == coordinators, 60, "all voters", every=0.5)
     note.equal("old directories on the host", len(list(project.folder.glob("old-data/*/node"))), coordinators)
     note.equal("state resets", api.get("events?kind=state_lost").json["events"], [])
-    project.shell("docker compose down -v -t 5")
+    project.down(note, ["docker-compose.site.yml" if is_site else "docker-compose.yml"])
 
 
 def check_hardened(project):
@@ -494,7 +516,7 @@ def build(project):
         with subprocess.Popen(
             [ROOT / "tests/e2e-compose/run.sh", "--no-build"], env=environment, stdout=subprocess.DEVNULL
         ) as run:
-            wait_until(other.left, 60, "the run to create its first Docker resource", every=0.1)
+            wait_until(lambda: other.ids("volume", "ls"), 60, "the run to create its first volume", every=0.1)
             run.terminate()
             note.equal("exit status of the interrupted run", run.wait(180), 130)
         note.equal("processes, containers, networks and volumes left", processes_of(other.name) + other.left(), [])
@@ -512,7 +534,7 @@ def build(project):
         wait_until(lambda: not project.run("docker", "exec", container, "sh", "-c", zombies), 30, "no zombie")
         project.compose(files, "stop", "site")
         note.equal("exit status", project.run("docker", "wait", container), "0\n")
-        project.compose(files, "down")
+        project.compose_down(files)
         start_site(project)
         note.equal("sum in the new container", add_to_sum(project, files, 10), 11)
         project.down(note, files)

@@ -76,11 +76,14 @@ sweep() {
     docker volume ls -q --filter "label=com.docker.compose.project=$1" |
         xargs -r docker volume rm >/dev/null 2>&1 || true
 }
-left_over() {  # Lists the remaining containers, networks and volumes of a project.
+left_over() {  # Lists the remaining containers, networks and volumes of a project, except for leaked networks.
+    local network
     docker ps -aq --filter "label=com.docker.compose.project=$1"
     docker ps -aq --filter "name=^$1-driver$"
     docker ps -aq --filter "label=perun.helper-of=$1"
-    docker network ls -q --filter "label=com.docker.compose.project=$1"
+    for network in $(docker network ls -q --filter "label=com.docker.compose.project=$1"); do
+        "$root/tests/harness/is-leaked.sh" "$network" || echo "$network"
+    done
     docker volume ls -q --filter "label=com.docker.compose.project=$1"
 }
 read_counts() {  # Sets passed, failed and skipped from the driver's results. $1 is the driver's exit status.
@@ -89,9 +92,9 @@ read_counts() {  # Sets passed, failed and skipped from the driver's results. $1
 }
 check_cleanup() {  # Counts as one more test, which fails if the project has left anything behind.
     local left
-    left=$(left_over "$project" | sort -u | grep -c . || true)
-    echo "cleanup: $left containers, networks and volumes left"
-    if [ "$left" = 0 ]; then passed=$((passed + 1)); else left_over "$project"; failed=$((failed + 1)); fi
+    left=$(left_over "$project" | sort -u)
+    echo "cleanup: $(wc -w <<<"$left") containers, networks and volumes left"
+    if [ -z "$left" ]; then passed=$((passed + 1)); else echo "$left"; failed=$((failed + 1)); fi
 }
 print_summary() {  # $1 is the name of the report file. Fails if a test has failed.
     echo "report: $results/$1"
