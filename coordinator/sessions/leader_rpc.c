@@ -76,7 +76,7 @@ static void on_proposed(void *arg, int status, uint64_t index, int result)
     entry_end(arg, status, result);
 }
 
-static void propose_locally(struct leader_rpc *leader_rpc)
+void leader_rpc_flush(struct leader_rpc *leader_rpc)
 {
     const struct backend *backend = leader_rpc->backend;
     while (!list_is_empty(&leader_rpc->queue)) {
@@ -252,7 +252,7 @@ static void on_due(void *arg)
     drop_old_closures(leader_rpc, now);
     if (backend_is_leader(backend)) { /* The leader's liveness table already has its own closed sessions. */
         cancel_stale_posts(leader_rpc, backend->node_id);
-        propose_locally(leader_rpc);
+        leader_rpc_flush(leader_rpc);
         return;
     }
     const char *url = backend_leader_url(backend, &leader);

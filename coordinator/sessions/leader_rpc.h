@@ -17,6 +17,8 @@ struct leader_rpc *leader_rpc_new(const struct backend *backend);
 /* Takes ownership of the command. `done` runs once after this call returns, unless leader_rpc_cancel is called
  * first. */
 void leader_rpc_propose(struct leader_rpc *leader_rpc, struct command *command, leader_rpc_done_fn done, void *arg);
+/* Proposes the queued commands now instead of in the next loop iteration. Call it only on the leader. */
+void leader_rpc_flush(struct leader_rpc *leader_rpc);
 /* Cancels all callbacks with this `arg`, and discards their commands if they have not been sent yet. */
 void leader_rpc_cancel(struct leader_rpc *leader_rpc, const void *arg);
 /* Reports a closed session to the leader, and repeats the report until the replicated state reflects it. */

@@ -10,6 +10,7 @@
 
 struct plan_loop {
     const struct backend *backend;
+    struct leader_rpc *leader_rpc;
     struct plan_policy policy;
     struct rng rng;
     void *self;
@@ -26,6 +27,7 @@ struct plan_loop *plan_loop_new(const struct plan_loop_options *options)
 {
     struct plan_loop *planner = mem_zalloc(sizeof *planner);
     planner->backend = options->backend;
+    planner->leader_rpc = options->leader_rpc;
     planner->policy = options->policy;
     planner->self = options->self;
     planner->on_reconciled = options->on_reconciled;
@@ -92,6 +94,8 @@ static void on_due(void *arg)
     const struct backend *backend = planner->backend;
     if (planner->is_stopped || planner->in_flight > 0 || planner->backoff != NULL || !backend_is_leader(backend))
         return;
+    /* A worker's final reports must precede its loss in the log, or they would be ignored. */
+    leader_rpc_flush(planner->leader_rpc);
     OWNED(command_list) commands = {0};
     uint64_t started_ns = clock_monotonic_ns();
     control_plan(&(struct plan_input){.control = backend_control(backend),

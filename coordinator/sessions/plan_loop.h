@@ -5,7 +5,7 @@
 #include "common/net/loop.h"
 #include "coordinator/control/plan/liveness.h"
 #include "coordinator/control/plan/plan.h"
-#include "coordinator/sessions/backend.h"
+#include "coordinator/sessions/leader_rpc.h"
 
 struct plan_loop;
 struct plan_stats { /* Statistics of one planner run. */
@@ -16,6 +16,7 @@ struct plan_stats { /* Statistics of one planner run. */
 
 struct plan_loop_options {
     const struct backend *backend; /* Borrowed. */
+    struct leader_rpc *leader_rpc; /* Borrowed. */
     struct plan_policy policy;
     uint64_t seed;
     void *self;

@@ -20,8 +20,8 @@ struct reports *reports_new(struct leader_rpc *leader_rpc, const struct backend 
 void reports_add(struct reports *reports, const char *worker_id, uint64_t session, const struct run_report *report,
                  uint64_t now_ms);
 /* Discards the buffered reports of a worker whose session has ended. A dead worker cannot repeat a report, so its
- * crash reports are kept, and its reports of lost state or broker sessions are first proposed once. Call this before
- * reporting the closed session, because those losses are not applied once the worker is lost. */
+ * crash reports are kept, and its reports of lost state or broker sessions are first proposed, if the session is
+ * registered. That proposal is not retried, because such reports are ignored once the worker is lost. */
 void reports_end_session(struct reports *reports, const char *worker_id, uint64_t now_ms);
 /* Sends the reports that are due. Call it after applies and on each tick. */
 void reports_wake(struct reports *reports, uint64_t now_ms);

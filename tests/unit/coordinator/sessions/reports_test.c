@@ -1,6 +1,7 @@
 /* Tests how worker reports are batched and proposed, using a mock replicated log. */
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "coordinator/sessions/plan_loop.h"
 #include "coordinator/sessions/reports.h"
 #include "tests/unit/coordinator/sessions/state.h"
 #include "tests/unit/test.h"
@@ -17,6 +18,7 @@ struct fixture {
     struct state state;
     struct net_loop *loop;
     struct backend backend;
+    struct liveness liveness; /* Initialized only by tests that run the planner. */
     struct leader_rpc *leader_rpc;
     struct reports *reports;
     struct proposal proposals[PROPOSALS_MAX];
@@ -414,4 +416,39 @@ TEST(session_that_ends_without_a_loss_causes_no_proposal)
     CHECK_INT(counts_of(&fixture).pending, 0);
     CHECK_INT(fixture.count, 1);
     fixture_close(&fixture);
+}
+
+static struct liveness *liveness_of(void *self)
+{
+    return &((struct fixture *)self)->liveness;
+}
+
+TEST(loss_that_awaits_a_retry_is_proposed_before_a_scheduled_planner_run)
+{
+    struct fixture fixture;
+    fixture_open(&fixture);
+    state_deploy(&fixture.state, "a");
+    const struct worker *worker = control_worker(fixture.state.control, "w-1");
+    const struct instance *instance = group_instance(control_group(fixture.state.control, "a"), "p");
+    struct run_report loss = {
+        .pipeline_id = instance->pipeline_id, .epoch = 1, .state = RUN_RUNNING, .sessions_lost = 1};
+    add_report(&fixture, &loss);
+    wake(&fixture); /* This proposal is never committed. */
+
+    liveness_init(&fixture.liveness, &(struct liveness_options){.self = 1, .silence_ms = 1000});
+    liveness_sync(&fixture.liveness, fixture.state.control, fixture.now_ms);
+    fixture.backend.liveness = liveness_of;
+    struct plan_loop *planner = plan_loop_new(&(struct plan_loop_options){
+        .backend = &fixture.backend, .leader_rpc = fixture.leader_rpc, .policy = PLAN_POLICY_DEFAULT});
+    plan_loop_wake(planner);
+    reports_end_session(fixture.reports, "w-1", fixture.now_ms);
+    liveness_closed(&fixture.liveness, "w-1", worker->session, 1, WORKER_REASON_CLOSED, fixture.now_ms);
+    wake(&fixture);
+    plan_loop_stop(planner);
+    for (uint32_t i = 1; i < fixture.count; i++) commit(&fixture, i);
+    CHECK(worker_is_lost(worker));
+    CHECK_INT(instance->sessions_lost, 1);
+    fixture_close(&fixture);
+    plan_loop_free(planner);
+    liveness_free(&fixture.liveness);
 }
