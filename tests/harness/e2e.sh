@@ -49,7 +49,9 @@ compose() { COMPOSE_PROJECT_NAME=$project $compose -f "$compose_file" "$@"; }
 take_down() {
     # shellcheck disable=SC2046
     docker rm -f "$project-driver" $(docker ps -aq --filter "label=perun.helper-of=$project") >/dev/null 2>&1 || true
-    compose down -v --remove-orphans -t 1 >>"$results/compose.log" 2>&1 || true
+    compose down -v --remove-orphans -t 1 >>"$results/compose.log" 2>&1 && return
+    # At a leaked network, docker-compose 1.29 exits before it removes the volumes.
+    if "$root/tests/harness/is-leaked.sh" "${project}_default"; then sweep "$project"; fi
 }
 finish() {
     [ -n "$keep_cluster" ] || take_down
