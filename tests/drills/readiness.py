@@ -150,6 +150,8 @@ The test had these limits:
 - "not proven" means that the drill could not trigger the failure. "aborted" means that it stopped with an error.
 - Load is the machine's load average at the end of the run. If it exceeds the number of cores, the durations mainly
   reflect the overloaded machine.
+- afe7869c and 7173fcaa are development builds of 0.5.1, whose commits are not in the published history. The release
+  differs from them in how a coordinator handles the last reports of a failed worker.
 
 | Drill | Results | Limits | Measurements | Repetitions | Date, machine and version |
 |---|---|---|---|---|---|
