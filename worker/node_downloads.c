@@ -1,11 +1,12 @@
 /* Downloads the state of a replaced shard from a worker, and the state in a restored backup from a coordinator. Both
  * are fetched over HTTP in chunks, so that a large transfer does not delay other work. */
 
+#include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/net/http_client.h"
 #include "worker/node_internal.h"
 
-#define CHUNK_TIMEOUT_MS 5000u
+#define CHUNK_TIMEOUT_MS LIMIT_CONNECT_TIMEOUT_MS
 #define PART_TIMEOUT_MS 30000u
 /* Minimum size of every chunk but the last. Prevents a peer from prolonging the transfer with tiny chunks. */
 #define CHUNK_BYTES_MIN (64u << 10)

@@ -136,9 +136,10 @@ static int call_server(struct client *client, size_t server, enum http_method me
     int rc = net_loop_run_until(client->loop, &pending.is_done, timeout_ms + 5000ull);
     INVARIANT(rc == 0); /* The request has its own, shorter timeout. */
     if (pending.error != 0) {
+        bool may_be_tls = pending.error != ERR_INVALID && !text_is(text_of(pending.error_detail), URL_LOOKUP_TIMEOUT);
         if (pending.error_detail != NULL)
             fprintf(client->errors, "perun: %s: %s%s\n", client->options->servers.items[server], pending.error_detail,
-                    pending.error == ERR_INVALID ? "" : "; check --tls-ca-cert and --tls-client-cert");
+                    may_be_tls ? "; check --tls-ca-cert and --tls-client-cert" : "");
         free(pending.response.body);
         return pending.error;
     }

@@ -12,6 +12,7 @@
 #define LIMIT_HEADERS_TIMEOUT_MS 5000u
 #define LIMIT_BODY_TIMEOUT_MS 10000u
 #define LIMIT_KEEPALIVE_TIMEOUT_MS 60000u
+#define LIMIT_CONNECT_TIMEOUT_MS 7000u /* Includes a name lookup, which takes 5 s if the first name server is down. */
 #define LIMIT_CONNECTIONS_MAX 4096u /* Per process. */
 /* The part of LIMIT_CONNECTIONS_MAX that is reserved for workers and peers. */
 #define LIMIT_CONNECTIONS_RESERVED 256u

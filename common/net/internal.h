@@ -43,6 +43,7 @@ struct net_loop {
     struct list timers;
     struct map accepted_by_ip; /* Maps a client address to its number of HTTP connections, excluding upgraded ones. */
     struct map idle_by_origin; /* The keep-alive pool (idle_connection.c). */
+    struct list persistent_calls; /* The HTTP calls in flight that can use a pooled connection. */
     uint32_t accepted_count;
     uint32_t accepted_max;
     bool is_stopping;

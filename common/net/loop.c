@@ -149,6 +149,7 @@ int net_loop_open(struct net_loop **out, const struct net_loop_options *options)
     struct net_loop *loop = mem_zalloc(sizeof *loop);
     list_init(&loop->tasks);
     list_init(&loop->members);
+    list_init(&loop->persistent_calls);
     list_init(&loop->timers);
     loop->tls_clients = tls_clients;
     loop->accepted_max =

@@ -140,8 +140,10 @@ static void on_deadline(void *self)
     struct websocket *ws = self;
     if (ws->state == WS_CLOSING)
         flush_and_close(ws, ws->code, NULL); /* The peer did not respond to the Close frame. */
+    else if (ws->state == WS_HANDSHAKE)
+        mark_closed(ws, 1006, "no response to the handshake");
     else
-        mark_closed(ws, 1006, ws->state == WS_HANDSHAKE ? "no response to the handshake" : "cannot connect");
+        mark_closed(ws, 1006, net_stream_timeout_reason(ws->stream, "cannot connect"));
 }
 
 static void on_end(void *self, const char *reason UNUSED)

@@ -121,6 +121,7 @@ class Coordinator(Node):
         self.name = cluster.backend.name_of(self.role, node_id)
         super().__init__(cluster, node_id, port, flags, "/api/v1/cluster/")
         self.raft_port = port + 1
+        self.is_stalled = False  # A test sets this to exclude the coordinator from Cluster.alive().
         self.data_dir = cluster.folder / f"{self.name}-data"
 
     def role_flags(self):
@@ -287,8 +288,8 @@ class Cluster:
         return self.coordinators + self.workers
 
     def alive(self):
-        """Returns the coordinators that are running and not frozen."""
-        return [c for c in self.coordinators if c.is_alive() and not c.process.is_frozen]
+        """Returns the coordinators that are running, and neither frozen nor stalled."""
+        return [c for c in self.coordinators if c.is_alive() and not c.process.is_frozen and not c.is_stalled]
 
     def leader(self, among=None):
         """Returns the leader if all coordinators in `among` (default: all running ones) agree on it, otherwise None."""

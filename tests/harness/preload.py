@@ -25,6 +25,27 @@ def slow_disk(sync_ms, log=None):
     return env if log is None else env | {"SLOW_SYNC_LOG": str(log)}
 
 
+class HungDisk:
+    """Blocks all syncs of one node between hang() and release(). Create it before the node starts, and after
+    Cluster.add_wall(). `env` can name further libraries to preload."""
+
+    def __init__(self, node, env=None):
+        self.trigger = node.cluster.folder / f"{node.name}-disk-hangs"
+        env = {**(env or {}), "HUNG_DISK": self.trigger}
+        env["LD_PRELOAD"] = f"{_build_library('hung_disk.c')} {env.get('LD_PRELOAD', '')}"
+        node.prefix = [*node.prefix, "env", *(f"{name}={value}" for name, value in env.items())]
+
+    def hang(self):
+        self.trigger.touch()
+
+    def blocked_syncs(self):
+        """Returns the number of syncs that the current hang has blocked."""
+        return self.trigger.stat().st_size
+
+    def release(self):
+        self.trigger.unlink(missing_ok=True)
+
+
 def slow_snapshot(wakeups):
     """Returns an environment in which syncing a new journal takes 5 s, or hangs if `wakeups` is 0."""
     return {"LD_PRELOAD": _build_library("slow_snapshot.c"), "SNAPSHOT_WAKEUPS": str(wakeups)}
@@ -112,6 +133,12 @@ def fast_waits(process_name, trigger):
         "FAST_WAITS_PROCESS": process_name,
         "FAST_WAITS_TRIGGER": str(trigger),
     }
+
+
+def slow_lookup(delay):
+    """Returns an environment in which names that end in .test resolve to 127.0.0.1, after the number of seconds in the
+    file `delay`."""
+    return {"LD_PRELOAD": _build_library("slow_lookup.c"), "SLOW_LOOKUP": str(delay)}
 
 
 def no_netlink():

@@ -147,6 +147,7 @@ int net_loop_open(struct net_loop **out, const struct net_loop_options *options)
     loop->accepted_max = LIMIT_CONNECTIONS_MAX;
     list_init(&loop->tasks);
     list_init(&loop->members);
+    list_init(&loop->persistent_calls);
     list_init(&loop->timers);
     *out = loop;
     return 0;

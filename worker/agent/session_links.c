@@ -4,6 +4,7 @@
 #include "worker/agent/session_internal.h"
 
 #include "common/base/mem.h"
+#include "common/base/url.h"
 
 #define COUNTERS_EVERY_MS 1000u
 
@@ -58,7 +59,7 @@ static void begin_round(struct session *s, uint32_t first)
 {
     s->url_next = first % s->urls_count;
     s->round_left = s->urls_count;
-    s->has_upgrade_refused = s->is_leader_missing = false;
+    s->has_upgrade_refused = s->is_leader_missing = s->has_dns_timeout = false;
     s->dial_at_ms = NEVER;
 }
 
@@ -79,6 +80,7 @@ static void end_round(struct session *s)
         session_emit(s, SESSION_EFFECT_LOG_UNREACHABLE)->text =
             s->has_upgrade_refused ? "no coordinator accepts a WebSocket connection"
             : s->is_leader_missing ? "no reachable coordinator has a leader"
+            : s->has_dns_timeout   ? URL_LOOKUP_TIMEOUT
                                    : "no coordinator responds";
     session_links_set_connected(s, false);
     s->dial_at_ms = s->now_ms + jittered(s, s->backoff_ms);
@@ -301,6 +303,7 @@ void session_links_closed(struct session *s, const struct session_event *event)
     else if (link->state == LINK_ACTIVE)
         on_link_lost(s, event->reason == NULL || *event->reason == '\0' ? "connection closed" : event->reason);
     else {
+        s->has_dns_timeout |= text_is(text_of(event->reason), URL_LOOKUP_TIMEOUT);
         on_upgrade_refused(s, link, event->http_status);
         on_link_failed(s, link);
     }

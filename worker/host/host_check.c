@@ -15,6 +15,7 @@
 #define PROBES_MAX 16u /* Concurrent probes of one check. */
 #define PROBE_TIMEOUT_MS 4000u /* Leaves time to store the edit within the deadline of the client's request. */
 #define PROBE_GRACE_MS 300u /* Lets a probe report its own timeout, which has a better message. */
+#define EARLY_MS 1000u /* A probe that starts this early in a check has time for LIMIT_CONNECT_TIMEOUT_MS. */
 #define NO_ITEM UINT32_MAX
 
 struct server { /* One login at one address. */
@@ -28,6 +29,7 @@ struct server { /* One login at one address. */
     uv_timer_t timer;
     const char *error; /* NULL if the probe has succeeded. */
     bool is_rejected;
+    bool is_new_address; /* For at least one need. */
 };
 
 struct need { /* Something that an edited pipeline requires of a server. */
@@ -166,6 +168,7 @@ static void add_need(struct check *check, struct verdict *verdict, const struct 
                           .server = server,
                           .item = item == NULL ? NO_ITEM : add_item(server, item),
                           .is_new_address = is_new_address};
+    server->is_new_address |= is_new_address;
     verdict->needs = need;
 }
 
@@ -317,8 +320,11 @@ static void on_timeout(uv_timer_t *timer)
 static void start_probe(struct server *server)
 {
     uv_loop_t *loop = server->check->host->control_loop;
+    /* Only the timeout of a new address refuses the edit, so only that probe must outlast a slow name lookup. */
+    bool is_early = clock_monotonic_ms() < server->check->started_ms + EARLY_MS;
+    uint32_t timeout_ms = server->is_new_address && is_early ? LIMIT_CONNECT_TIMEOUT_MS : PROBE_TIMEOUT_MS;
     (void)uv_timer_init(loop, &server->timer);
-    (void)uv_timer_start(&server->timer, on_timeout, PROBE_TIMEOUT_MS + PROBE_GRACE_MS, 0);
+    (void)uv_timer_start(&server->timer, on_timeout, timeout_ms + PROBE_GRACE_MS, 0);
     server->probe = server->class->probe->open(&(struct probe_request){.class = server->class,
                                                                        .loop = loop,
                                                                        .params = &server->params,
@@ -326,7 +332,7 @@ static void start_probe(struct server *server)
                                                                        .items_count = server->items_count,
                                                                        .stored_name = server->stored_name,
                                                                        .session_id = server->session_id,
-                                                                       .timeout_ms = PROBE_TIMEOUT_MS,
+                                                                       .timeout_ms = timeout_ms,
                                                                        .must_authenticate = true,
                                                                        .on_result = on_probe_result,
                                                                        .self = server});

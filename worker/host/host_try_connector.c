@@ -1,6 +1,7 @@
 /* Tests a connector or samples its messages. Each attempt has a random session id and a thread of its own, so it
  * neither takes over a pipeline's session nor delays its data thread. */
 #include "common/base/clock.h"
+#include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
 #include "common/catalog/connector_type.h"
@@ -10,7 +11,6 @@
 #include "worker/runtime/inspect/preview.h"
 
 #define ATTEMPTS_MAX 8u
-#define PROBE_TIMEOUT_MS 5000u
 #define SECONDS_MAX 8u
 #define RECEIVED_MAX 100000u /* Sampling ends early after this many messages. */
 #define TOPICS_MAX 20000u
@@ -228,7 +228,7 @@ static void start_probe(struct attempt *attempt)
                                                                          .params = &attempt->params,
                                                                          .stored_name = attempt->name,
                                                                          .session_id = attempt->session_id.data,
-                                                                         .timeout_ms = PROBE_TIMEOUT_MS,
+                                                                         .timeout_ms = LIMIT_CONNECT_TIMEOUT_MS,
                                                                          .must_authenticate = true,
                                                                          .scratch_topic = attempt->scratch_topic,
                                                                          .on_result = on_result,

@@ -475,7 +475,8 @@ static void start_snapshot(struct primary *p)
 }
 static void on_response_timer(uv_timer_t *timer)
 {
-    fail_link(container_of(timer, struct primary, timer), "no response");
+    struct primary *p = container_of(timer, struct primary, timer);
+    fail_link(p, net_stream_timeout_reason(p->link, "no response"));
 }
 static void seed(struct primary *p);
 static void on_seed_timer(uv_timer_t *timer)

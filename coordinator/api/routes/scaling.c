@@ -8,7 +8,6 @@
 #include "coordinator/api/handler.h"
 #include "coordinator/control/plan/scaling.h"
 
-#define WEBHOOK_TIMEOUT_MS 5000u
 
 void api_summary(struct request *req)
 {
@@ -168,7 +167,7 @@ void api_scaling_tick(struct api *api, uint64_t now_ms)
                              .url = policy->webhook_url,
                              .content_type = API_JSON,
                              .body = text_builder_view(&body),
-                             .timeout_ms = WEBHOOK_TIMEOUT_MS,
+                             .timeout_ms = LIMIT_CONNECT_TIMEOUT_MS,
                              .on_done = on_posted,
                              .arg = api};
     api->webhook_posted_ms = now_ms;

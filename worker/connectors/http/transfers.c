@@ -2,6 +2,7 @@
 #include "worker/connectors/http/transfers.h"
 
 #include "common/base/mem.h"
+#include "common/base/url.h"
 
 struct libcurl libcurl;
 
@@ -36,7 +37,8 @@ const char *transfer_error(const struct transfer *transfer, CURLcode result)
     long os_error = 0;
     libcurl.curl_easy_getinfo(transfer->handle, CURLINFO_OS_ERRNO, &os_error);
     if (result == CURLE_COULDNT_CONNECT && os_error != 0) return uv_strerror(uv_translate_sys_error((int)os_error));
-    if (result == CURLE_OPERATION_TIMEDOUT) return "no response";
+    if (result == CURLE_OPERATION_TIMEDOUT)
+        return strstr(transfer->error, "Resolving timed out") != NULL ? URL_LOOKUP_TIMEOUT : "no response";
     if (result == CURLE_UNSUPPORTED_PROTOCOL || result == CURLE_OK) return "the response is not HTTP";
     return transfer->error[0] != '\0' ? transfer->error : libcurl.curl_easy_strerror(result);
 }

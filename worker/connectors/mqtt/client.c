@@ -769,7 +769,9 @@ static void client_on_connect_time(struct mqtt_client *c)
 {
     switch (c->eviction.phase) {
     case EVICTION_NONE:
-    case EVICTION_DONE: client_end(c, CONNECTION_UNREACHABLE, "no response"); return;
+    case EVICTION_DONE:
+        client_end(c, CONNECTION_UNREACHABLE, net_stream_timeout_reason(c->link, "no response"));
+        return;
     case EVICTION_DISCONNECTING: client_connect_again(c); return;
     case EVICTION_WAITING:
         c->eviction.phase = EVICTION_DISCONNECTING;

@@ -393,12 +393,16 @@ static void on_tick(uv_timer_t *timer)
     struct mqtt_probe *probe = container_of(timer, struct mqtt_probe, timer);
     uint32_t tick_ms = (uint32_t)uv_timer_get_repeat(timer);
     OWNED(text_builder) why = {0};
+    /* A slow lookup extends a short timeout. If the broker counted as unreachable, that would explain a disconnect, and
+     * an isolated worker would reclaim a session that its successor has taken over. */
+    uint64_t end_ms = uv_now(timer->loop) + (uint64_t)(probe->ticks_max - probe->ticks) * tick_ms;
+    if (net_stream_is_resolving(probe->link) && end_ms < probe->started_ms + LIMIT_CONNECT_TIMEOUT_MS) return;
     if (++probe->ticks == 0 && mqtt_tls_open(&probe->tls, &probe->mqtt, probe->params, &why) != 0)
         probe_reject(probe, text_builder_cstr(&why));
     else if (probe->ticks == 0)
         probe_connect(probe);
     else if (probe->ticks == probe->ticks_max)
-        probe_finish(probe, "no response");
+        probe_finish(probe, net_stream_timeout_reason(probe->link, "no response"));
     else if ((probe->ticks == 2 || probe->ticks == probe->ticks_max * 4 / 5) && is_v5_unanswered(probe) &&
              probe->other == NULL)
         start_other(probe, false, tick_ms * (uint32_t)probe->ticks_max / TICKS, on_compared);

@@ -1,0 +1,78 @@
+"""Tests connections whose name lookups are slow or never end."""
+import json
+import os
+import subprocess
+
+import pytest
+
+from tests.harness.cluster import Cluster, Worker, binary
+from tests.harness.load import new_client
+from tests.harness.preload import slow_lookup
+from tests.harness.process import wait_until
+from tests.harness.site import Site, rule
+
+TIMED_OUT = "the DNS lookup of the host name timed out"
+NEVER = "1000"
+
+
+@pytest.fixture
+def delay(tmp_path):
+    """The file with the duration of a lookup in seconds."""
+    return tmp_path / "delay"
+
+
+@pytest.fixture
+def site(delay):
+    with Cluster(coordinators=1, workers=1, env=slow_lookup(delay)) as cluster, Site(cluster) as made:
+        cluster.add_mqtt_connector()
+        yield made
+        delay.unlink()
+
+
+def run_cli(cluster, *words):
+    return subprocess.run([binary(), *words], env=os.environ | cluster.env, capture_output=True, text=True, timeout=60)
+
+
+def test_timeouts_name_the_lookup(site, delay):
+    cluster = site.cluster
+    cluster.add_mqtt_connector("named", host="broker.test", response_timeout_ms="1500")
+    cluster.add_connector("web", "http", {"url": "http://web.test/", "timeout_ms": "500"})
+    delay.write_text(NEVER)
+    site.put_group({"a": rule("a", source="named")}, "wait=0").require_success()
+    site.put_group({"b": 'stream S = E.from(mq, topic: "in/x").to(web)'}, "wait=0", "h").require_success()
+    stranded = Worker(cluster, "w2", None, ["--coordinator", "http://c1.test:9100"]).start()
+    cluster.workers.append(stranded)
+
+    def are_reported():
+        site.publish(1)
+        findings = json.loads(run_cli(cluster, "doctor", "--server", cluster.coordinators[0].url, "-o", "json").stdout)
+        return {s for f in findings["findings"] if TIMED_OUT in str(f) for s in f["subjects"]} >= {"g/a", "h/b"}
+
+    wait_until(are_reported, 60, "doctor to name the lookups", every=0.5)
+    cluster.workers[0].process.wait_line(f"broker.test:{cluster.broker.port}: {TIMED_OUT}")
+    stranded.process.wait_line(TIMED_OUT)
+    delay.write_text("1")
+    errors = run_cli(cluster, "get", "workers", "--server", "http://c1.test:9100", "--timeout", "0.1").stderr
+    assert TIMED_OUT in errors and "--tls" not in errors
+
+
+def test_an_edit_can_add_a_broker_while_lookups_take_5_s(site, delay):
+    site.cluster.deploy("g", {"a": rule("a")})
+    site.cluster.add_mqtt_connector("named", host="broker.test")
+    delay.write_text("5")
+    site.put("a", rule("a", sink="named"), "wait=0").require_success()
+    site.publish()
+    site.check("a")
+
+
+def test_an_isolated_worker_detects_a_takeover_despite_a_slow_lookup(site, delay):
+    cluster, worker = site.cluster, site.cluster.workers[0]
+    cluster.add_mqtt_connector("named", host="broker.test")
+    cluster.deploy("g", {"a": 'stream S = E.from(named, topic: "in/x").to(named, topic: "out/a")'})
+    pipeline_id = site.placement("a")["pipeline_id"]
+    cluster.coordinators[0].kill()
+    worker.process.wait_line("no coordinator responds")
+    delay.write_text("2")
+    successor = new_client(f"perun-{pipeline_id}", clean=False)
+    successor.connect(cluster.broker.host, cluster.broker.port)
+    wait_until(lambda: b"another worker may own" in worker.api.get(pipeline_id).body, what="the worker to wait")
