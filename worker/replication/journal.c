@@ -21,6 +21,7 @@
 #define RETRY_MAX_MS 10000u
 #define RETRY_FACTOR 10u
 #define LOG_INTERVAL_MS 60000u /* For a write error that persists. */
+#define SYNC_HUNG_MS 60000u /* JOURNAL_SYNC_HUNG states this time. */
 #define SYNCED_TICK_MAX_MS 1000u /* In sync mode, only the blocks of this last period can be zeroed unnoticed. */
 /* A journal is compacted once it is COMPACT_FACTOR times as large as its snapshot and has a minimum size. The size
  * includes the obsolete segment files. The minimum is higher between ticks, which limits how often a busy pipeline
@@ -68,6 +69,7 @@ struct compaction { /* Freed by its fork_snapshot. */
 struct sync_job {
     uv_work_t work;
     struct journal *journal; /* NULL once the result is irrelevant. */
+    uint64_t started_ms; /* Loop time. */
     int fd; /* A second descriptor, because compaction may close the original. */
     struct journal_status status;
     char *renamed_path; /* If not NULL, its directory is synced too. */
@@ -328,13 +330,19 @@ static void start_sync(struct journal *j)
         return;
     }
     j->sync = mem_zalloc(sizeof *j->sync);
-    *j->sync = (struct sync_job){.journal = j, .fd = fd, .status = j->file->status};
+    *j->sync =
+        (struct sync_job){.journal = j, .started_ms = uv_now(j->timer.loop), .fd = fd, .status = j->file->status};
     if (j->is_rename_unsynced) mem_replace(&j->sync->renamed_path, j->file->path.data);
     j->is_rename_unsynced = must_sync_rename(j);
     if (j->file->obsolete.length > 0) mem_replace(&j->sync->segments, j->file->segments.data);
     j->sync->obsolete = j->file->obsolete;
     j->file->obsolete = (struct bytes_buffer){0};
     INVARIANT(uv_queue_work(j->timer.loop, &j->sync->work, on_sync, on_synced) == 0);
+}
+bool journal_is_sync_hung(const struct replication *replication)
+{
+    const struct journal *j = replication->journal;
+    return j != NULL && j->sync != NULL && uv_now(j->timer.loop) - j->sync->started_ms >= SYNC_HUNG_MS;
 }
 static void on_timer(uv_timer_t *timer)
 {
@@ -345,6 +353,9 @@ static void on_timer(uv_timer_t *timer)
         return;
     }
     if (j->replication->journal_errno != 0) schedule_tick(j); /* Until the compaction succeeds. */
+    if (j->replication->standby != NULL && journal_is_sync_hung(j->replication)) /* A standby has no conditions. */
+        log_once(EVENT_JOURNAL_FAILED, "pipeline=%s directory=%s cause=%s fix=%s", log_quote(j->replication->label),
+                 log_quote(j->replication->state_dir), log_quote(JOURNAL_SYNC_HUNG), log_quote(JOURNAL_SYNC_HUNG_FIX));
     start_sync(j);
     j->is_disk_low = segment_files_available_bytes(state_dir_follow(j->replication->state_dir)) == 0;
     j->has_ticked = uv_now(timer->loop) >= j->tick_compacts_at_ms && j->compaction == NULL && j->compacted == NULL;

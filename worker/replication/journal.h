@@ -13,6 +13,9 @@
 #include "worker/replication/journal_file.h"
 #include "worker/replication/replication.h"
 
+#define JOURNAL_SYNC_HUNG "a sync of the journal has not completed for over a minute"
+#define JOURNAL_SYNC_HUNG_FIX "repair the disk of the worker's state directory"
+
 /* ---- Data thread ---- */
 /* Starts a primary's journal in a new file. A standby that has taken over continues its current journal. Does nothing
  * for a direct pipeline or without a state directory. */
@@ -29,6 +32,8 @@ void journal_append(struct replication *replication, const struct input_record *
  * and includes the records that are buffered until then. It ends with replication_on_synced. */
 void journal_flush(struct replication *replication);
 bool journal_is_syncing(const struct replication *replication); /* True while such a write is pending. */
+/* True if the periodic sync has been pending for a minute. The journal stays in use. */
+bool journal_is_sync_hung(const struct replication *replication);
 /* Seals the file, so that it stays intact after a reboot. Does nothing if no journal is open. */
 void journal_close(struct replication *replication);
 /* Closes a standby's journal and marks it as not intact. Does nothing if no journal is open. */

@@ -1,8 +1,8 @@
-"""Counts the syncs of a worker in sync mode on a slow disk."""
+"""Counts the syncs of a worker in sync mode on a slow disk, and tests a lazy journal on a hung disk."""
 import pytest
 
 from tests.harness.cluster import Cluster
-from tests.harness.preload import slow_disk
+from tests.harness.preload import HungDisk, skipped_time, slow_disk
 from tests.harness.process import wait_until
 from tests.harness.site import Site
 
@@ -70,3 +70,38 @@ def test_a_sync_covers_more_than_one_read(site):
     wait_results(site, 1)
     assert {result["n"] for result in site.results["0"]} == {inputs}
     assert len(syncs(site)) < reads / 4
+
+
+def test_a_hung_lazy_sync_is_only_reported(tmp_path):
+    flags, later = ["--ping-misses", "1000"], tmp_path / "later"  # The workers stay connected when a minute is skipped.
+    cluster = Cluster(coordinators=1, workers=2, worker_flags=flags, coordinator_flags=flags)
+    disks = [HungDisk(worker, skipped_time(later, 58)) for worker in cluster.workers]
+    cause = "a sync of the journal has not completed for over a minute"
+
+    def causes():
+        return [c["cause"] for c in site.placement("a")["conditions"] if c["type"] == "journal_failed"]
+
+    def holders():
+        placement = site.placement("a")
+        return placement["worker_id"], placement["epoch"], placement["standby"]["worker_id"]
+
+    with cluster, Site(cluster) as site:
+        cluster.add_mqtt_connector()
+        site.deploy("a")
+        before = primary, _, standby = holders()
+        for disk in disks:
+            disk.hang()
+            site.callback(disk.release)
+        site.publish()
+        site.check("a")
+        wait_until(lambda: all(disk.blocked_syncs() for disk in disks), what="the syncs to hang")
+        assert causes() == []
+        later.touch()
+        wait_until(lambda: causes() == [f"{cause} (worker {primary})"], 60, "the idle pipeline to report the hang")
+        site.publish()
+        site.check("a")
+        cluster.worker(standby).process.wait_line(cause)
+        for disk in disks:
+            disk.release()
+        wait_until(lambda: causes() == [], 60, "the condition to clear")
+        assert holders() == before and site.placement("a")["standby"]["in_sync"]

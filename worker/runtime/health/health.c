@@ -581,6 +581,9 @@ static void check_copies(struct runner *runner)
         condition_observe(runner, CONDITION_JOURNAL_FAILED, NULL, "%s (worker %s)%s",
                           strerror(replication->journal_errno), runner->worker_id,
                           replication->is_journal_stalled ? "; the pipeline is stalled until the write succeeds" : "");
+    else if (journal_is_sync_hung(replication))
+        condition_observe(runner, CONDITION_JOURNAL_FAILED, JOURNAL_SYNC_HUNG_FIX, JOURNAL_SYNC_HUNG " (worker %s)",
+                          runner->worker_id);
     if (replication->buffer.error != 0 &&
         replication->buffer.memory_bytes > (3 + replication->buffer.members) * (uint64_t)SEGMENT_BYTES)
         condition_observe(runner, CONDITION_JOURNAL_FAILED,
