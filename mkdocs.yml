@@ -131,3 +131,4 @@ nav:
           - internals/adr/0018-edits-are-log-records.md
           - internals/adr/0019-shared-feeds.md
           - internals/adr/0020-check-edits.md
+          - internals/adr/0021-stalled-nodes.md

@@ -109,6 +109,7 @@ void node_backend_fill(struct node *node)
     node->backend = (struct backend){.self = node,
                                      .loop = node->loop,
                                      .telemetry = &node->telemetry,
+                                     .peer_health = &node->peer_health,
                                      .node_id = node->config.id,
                                      .started_ms = clock_monotonic_ms(),
                                      .own_url = mem_strdup(node->config.own_url == NULL ? "" : node->config.own_url),

@@ -280,6 +280,7 @@ coordinator:
       Returns 503 unless all checks pass:
 
       - `storage`: At least 16 MiB of disk space is free. With less, a leader rejects writes with 503 `storage_full`.
+        The check also fails while the disk does not store entries that the other coordinators have committed.
       - `leader`: A leader is known.
       - `applied`: The coordinator has caught up with the Raft log since it started.
       - `stopping`: The coordinator is not shutting down.
@@ -1021,8 +1022,10 @@ coordinator:
   nodes:
     summary: List the clocks, certificates and disks of all nodes
     tag: monitoring
-    description: The coordinator requests `/health` from the other coordinators and from the workers that are not lost.
-    responses: {200: {properties: {nodes: {items: Node}}}}
+    description: >-
+      The coordinator requests `/health` from the other coordinators and from the workers that are not lost.
+      `slow_lookups` is present if it has recently waited a second or more for a name server.
+    responses: {200: {properties: {nodes: {items: Node}, slow_lookups: boolean}, optional: [slow_lookups]}}
   summary:
     summary: Get cluster totals
     tag: monitoring
@@ -2112,7 +2115,12 @@ schemas:
       lag: [integer, "null"]
       last_contact_ms: [integer, "null"]
       version: [string, "null"]
+      disk_stalled: boolean
+      http_error: string
+    optional: [disk_stalled, http_error]
     describe:
+      disk_stalled: Present if the member's disk does not complete writes.
+      http_error: Present if HTTP requests to or from the member fail, although its Raft connection works.
       role: A spare replicates the log but does not vote.
       status: >-
         A member is `CATCHING_UP` while it joins or is over 1,000 entries behind, and `UNREACHABLE` after an election

@@ -1,14 +1,17 @@
 // Cluster screen. Lists the coordinators and workers, and shows how many coordinator failures the cluster can tolerate.
 import { html, icon, render, table, ago, count, plural, unseen, link } from './dom.js';
 import { isOneMachine, isWorkerDown, state, watch } from './store.js';
-import { countUnreachable, faultTolerance, memberStatus, versions, whyStale } from './overview.js';
+import { countUnreachable, describeFaultyMember, faultTolerance, memberStatus, versions, whyStale } from './overview.js';
 
 const REJOIN_HINT = 'This node rejoins automatically when its process is running again.';
+const DISK_HINT = 'Check the disk of its data directory. This node resumes when the disk does.';
 
 // Returns [icon, text].
 function headline(s) {
   const leader = s.members.find(m => m.is_leader);
   if (s.downSince || s.denied) return ['degraded', `${whyStale(s)}: cluster status is unknown`];
+  const fault = describeFaultyMember(s);
+  if (fault) return ['degraded', fault];
   if (!leader) return ['wait', 'The cluster has no leader'];
   const problems = [
     [countUnreachable(s), 'coordinator', 'unreachable'],
@@ -31,13 +34,14 @@ function summary(s) {
 }
 
 function coordinator(m) {
-  const [mark, label, lag] = isOneMachine() && m.is_leader ? ['run', 'ready', ''] : memberStatus(m, state.term),
+  const [mark, label, lag] =
+      isOneMachine() && m.is_leader && !m.disk_stalled ? ['run', 'ready', ''] : memberStatus(m, state.term),
     isUnreachable = m.status === 'UNREACHABLE';
   const hint = html`${REJOIN_HINT} To remove it permanently, run <code>perun members remove ${m.node_id}</code>`;
   return html`<tr class="row" data-key="m${m.node_id}"><td>${icon(mark)}</td>
     <td><b>${m.node_id}</b> <small>${m.address}</small></td>
     <td>${label}${m.role === 'spare' ? ' (spare)' : ''}</td><td>${lag}</td><td>${m.version || 'unknown'}</td>
-    <td class="why">${isUnreachable ? hint : ''}</td></tr>`;
+    <td class="why">${m.disk_stalled ? DISK_HINT : isUnreachable ? hint : m.http_error || ''}</td></tr>`;
 }
 
 const WORKER = {

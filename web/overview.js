@@ -18,6 +18,13 @@ export const faultTolerance = s =>
     ? `The cluster can tolerate ${plural(s.tolerated, 'coordinator failure')}.`
     : 'The cluster cannot tolerate a coordinator failure.';
 export const countUnreachable = s => s.members.filter(m => m.status === 'UNREACHABLE').length;
+// Returns a phrase about a coordinator that runs but cannot do its work, or "".
+const memberFault = m =>
+  m.disk_stalled ? 'has a disk that does not complete writes' : m.http_error ? 'has a failing HTTP connection' : '';
+export function describeFaultyMember(s) {
+  const m = s.members.find(memberFault);
+  return m ? `Coordinator ${m.node_id} ${memberFault(m)}` : '';
+}
 const nodesUp = s =>
   `${plural(s.workers.filter(w => !isWorkerDown(w)).length, 'worker')} and ` +
   `${plural(s.members.length - countUnreachable(s), 'coordinator')} are up.`;
@@ -52,6 +59,7 @@ function pipelineSummary(s, states) {
 
 function healthSummary(s) {
   const unreachable = countUnreachable(s),
+    fault = describeFaultyMember(s),
     has = name => countState(s, name) > 0;
   if (isStale())
     return [
@@ -61,6 +69,7 @@ function healthSummary(s) {
         (s.staleSince && !isOneMachine() ? ' Pipelines cannot fail over until a leader is elected.' : ''),
     ];
   if (!s.pipelines.length) {
+    if (fault) return ['warn', fault, nodesUp(s)];
     if (!s.workers.length)
       return [
         'plain',
@@ -84,6 +93,7 @@ function healthSummary(s) {
     return [has('failing') ? 'bad' : 'warn', headline, explanation];
   }
   const headline = pipelineSummary(s, ['run', 'wait', 'move', 'no', 'held']);
+  if (fault) return ['warn', fault, explanation || `${headline}.`];
   if (unreachable) return ['warn', `${headline}, ${plural(unreachable, 'coordinator')} unreachable`, explanation];
   const dropping = s.conditions.find(c => c.connector && c.severity !== 'info');
   if (dropping) return ['warn', `The broker of ${dropping.connector} dropped messages`, explanation || `${headline}.`];
@@ -96,7 +106,9 @@ function healthSummary(s) {
 
 // ---- Problems ----
 function coordinatorProblem(m, isAtLimit) {
-  const what = m.status === 'UNREACHABLE' ? 'is unreachable' : `is catching up (${count(m.lag)} log entries behind)`;
+  const what =
+    memberFault(m) ||
+    (m.status === 'UNREACHABLE' ? 'is unreachable' : `is catching up (${count(m.lag)} log entries behind)`);
   return html`<li data-key="m${m.node_id}"><a href="#/cluster">${icon('fail')}<span><b>Coordinator ${m.node_id}</b>
     ${what}. ${
       isAtLimit ? 'The cluster cannot tolerate another coordinator failure until it recovers.' : ''
@@ -104,7 +116,9 @@ function coordinatorProblem(m, isAtLimit) {
 }
 
 function problemList(s) {
-  const rows = s.members.filter(m => m.status !== 'HEALTHY').map(m => coordinatorProblem(m, !s.tolerated && !isStale()));
+  const rows = s.members
+    .filter(m => m.status !== 'HEALTHY' || memberFault(m))
+    .map(m => coordinatorProblem(m, !s.tolerated && !isStale()));
   return html`${conditionList()}
     ${rows.length ? html`<ul class="attention" aria-label="Needs attention">${rows}</ul>` : ''}`;
 }
@@ -199,6 +213,7 @@ function failover(activity) {
 // ---- Sidebar: coordinators and the last failover ----
 // Returns [icon, status label, replication lag] for a coordinator.
 export function memberStatus(m, term) {
+  if (m.disk_stalled) return ['fail', 'disk stalled', ''];
   const isHealthy = m.status === 'HEALTHY',
     isUnreachable = m.status === 'UNREACHABLE';
   return [

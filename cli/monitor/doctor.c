@@ -141,7 +141,9 @@ static bool check_node(struct doctor *d, const struct json *node)
     if (json_as_u64(json_get(node, "disk_free_bytes"), &number) == 0) check_disk(d, name.data, (double)number);
     if (json_bool_or(node, "log_damaged", false)) add_finding(d, FOUND_LOG_DAMAGED, name.data, NULL);
     if (error != NULL) map_put_cstr(&d->unexamined, name.data, d);
-    if (error == NULL || is_reported_down(d, node)) return error == NULL;
+    bool is_lookup_timeout = text_is(text_of(error), URL_LOOKUP_TIMEOUT);
+    if (is_lookup_timeout) add_finding(d, FOUND_SLOW_LOOKUPS, NULL, NULL);
+    if (error == NULL || is_lookup_timeout || is_reported_down(d, node)) return error == NULL;
     text_append_format(&message, "disk, certificate and clock checks for %s: the coordinator cannot query %s (%s)",
                        name.data, json_text_or(node, "address", ""), error);
     /* This subject differs from the node's name, so that the finding ends once the node is known to be down. */
@@ -165,6 +167,7 @@ static void check_nodes(struct doctor *d)
     OWNED(text_builder) cause = {0};
     const struct json *behind = NULL, *ahead = NULL;
     if (!fetch(d, "/nodes", &response)) return;
+    if (json_bool_or(response.json, "slow_lookups", false)) add_finding(d, FOUND_SLOW_LOOKUPS, NULL, NULL);
     for (const struct json *node = json_first(json_get(response.json, "nodes")); node != NULL; node = json_next(node)) {
         if (!check_node(d, node)) continue;
         if (behind == NULL || clock_bound_ms(node, 1) < clock_bound_ms(behind, 1)) behind = node;
@@ -181,19 +184,22 @@ static void check_nodes(struct doctor *d)
 /* ---- Coordinator checks ---- */
 static void check_member(struct doctor *d, const struct json *m, const char *version)
 {
-    char id[24], cause[64];
+    char id[24], name[40], cause[64];
     const char *status = json_text_or(m, "status", ""), *address = json_text_or(m, "address", "");
     bool is_unreachable = strcmp(status, "UNREACHABLE") == 0;
     snprintf(id, sizeof id, "%llu", (unsigned long long)json_u64_or(m, "node_id", 0));
-    if (is_unreachable) add_finding(d, FOUND_COORDINATOR_DOWN, id, address);
+    snprintf(name, sizeof name, "coordinator %s", id);
+    if (json_bool_or(m, "disk_stalled", false))
+        add_finding(d, FOUND_DISK_STALLED, name, NULL);
+    else if (is_unreachable)
+        add_finding(d, FOUND_COORDINATOR_DOWN, id, address);
+    const char *http_error = json_text_or(m, "http_error", NULL);
+    if (http_error != NULL) add_finding(d, FOUND_PEER_HTTP_FAILED, name, http_error);
     snprintf(cause, sizeof cause, "%llu entries behind", (unsigned long long)json_u64_or(m, "lag", 0));
     if (strcmp(status, "CATCHING_UP") == 0 && strcmp(json_text_or(m, "role", ""), "voter") == 0)
         add_finding(d, FOUND_COORDINATOR_BEHIND, id, cause);
-    if (!is_unreachable && version != NULL && strcmp(json_text_or(m, "version", version), version) != 0) {
-        OWNED(text_builder) name = {0};
-        text_append_format(&name, "coordinator %s", id);
-        add_finding(d, FOUND_VERSIONS_DIFFER, text_builder_cstr(&name), json_text_or(m, "version", ""));
-    }
+    if (!is_unreachable && version != NULL && strcmp(json_text_or(m, "version", version), version) != 0)
+        add_finding(d, FOUND_VERSIONS_DIFFER, name, json_text_or(m, "version", ""));
 }
 
 static const char *version_of_leader(const struct json *members)

@@ -16,6 +16,7 @@
 #include "raft/status.h"
 
 struct liveness;
+struct peer_health;
 struct telemetry;
 
 struct backend_message {
@@ -60,6 +61,7 @@ struct backend {
     void *self;
     struct net_loop *loop;
     struct telemetry *telemetry;
+    struct peer_health *peer_health;
     uint32_t node_id;
     uint64_t started_ms; /* Monotonic time. */
     uint64_t leaderless_since_ms; /* Wall-clock time at which the leader was lost, or 0 if a leader is known. */

@@ -14,7 +14,7 @@ struct peer_http { /* The HTTP health of one peer. Initialize to zero. */
     /* Monotonic time since which calls have failed. 0 if the last call succeeded or the peer's Raft connection is also
      * down. */
     uint64_t failing_since_ms;
-    bool is_logged;
+    const char *logged_cause; /* NULL until the failure is logged. Static. */
 };
 
 /* Records the result of a call to the member at `address`, and logs a persistent failure or a recovery. */

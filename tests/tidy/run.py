@@ -284,6 +284,9 @@ PURE_FILES = {
     "cli/monitor/notices.c",
     "cli/monitor/notices.h",
     "common/net/audit_summary.c",
+    "common/net/lookup_cache.c",
+    "coordinator/sessions/peer_health.c",
+    "raft/stall.c",
     "worker/agent/session.c",
     "worker/agent/session.h",
 }

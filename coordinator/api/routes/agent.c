@@ -11,21 +11,22 @@
 
 #define JOIN_RETRY_MS 50u
 
-static void fail_leaderless(struct request *req)
+static void refuse_worker(struct request *req, const char *refusal)
 {
-    request_fail(req, 421, "not_leader", "This coordinator has no leader. Try another coordinator");
+    request_fail(req, 421, "not_leader", "%s. Try another coordinator", refusal);
 }
 
 void api_ws(struct request *req)
 {
     struct text origin;
+    const char *refusal = ws_hub_release_cause(req->api->hub);
     if (!http_request_is_upgrade(req->received)) {
         request_header(req, "upgrade", "websocket");
         request_fail(req, 426, "upgrade_required", "This path accepts only WebSocket handshakes");
     } else if (http_request_header(req->received, "origin", &origin)) {
         request_fail(req, 403, "forbidden", "Web pages may not open this connection");
-    } else if (ws_hub_is_leaderless(req->api->hub)) {
-        fail_leaderless(req);
+    } else if (refusal != NULL) {
+        refuse_worker(req, refusal);
     } else {
         struct http_request *http = req->http;
         req->http = NULL;
@@ -191,14 +192,15 @@ void api_worker_heartbeat(struct request *req)
     OWNED(arena) arena = {0};
     OWNED(text_builder) why = {0};
     struct wire_heartbeat heartbeat;
+    const char *refusal = ws_hub_release_cause(req->api->hub);
     const struct worker *known = control_worker(backend_control(req->backend), req->args[0]);
     const char *code = auth_worker_refusal(&req->backend->keys, api_presented_key(req->received), req->args[0],
                                            known == NULL ? NULL : known->api_key, &why);
     if (code == NULL && wire_heartbeat_read(&heartbeat, &arena, req->body, &why) != 0) code = "invalid_request";
     if (code != NULL) {
         fail_worker(req, code, &why);
-    } else if (ws_hub_is_leaderless(req->api->hub)) {
-        fail_leaderless(req);
+    } else if (refusal != NULL) {
+        refuse_worker(req, refusal);
     } else {
         const struct worker *worker = worker_of_heartbeat(req, &heartbeat);
         if (worker != NULL) {

@@ -14,7 +14,7 @@
  * undetected then. */
 static const char *health_status(const struct control_counts *counts, const struct replog_status *status)
 {
-    if (!status->is_caught_up) return "not_ready";
+    if (!status->is_caught_up || status->is_stalled) return "not_ready";
     if (status->leader_id == 0) return "no_leader";
     if (counts->workers_total == 0) return "no_workers";
     uint32_t ready = counts->workers[WORKER_READY], unhealthy = counts->workers[WORKER_UNHEALTHY];
@@ -84,7 +84,11 @@ void api_health(struct request *req)
 void api_ready(struct request *req)
 {
     struct replog_status status = backend_status(req->backend);
-    if (status.is_caught_up)
+    if (status.is_stalled)
+        request_respond(req, 503,
+                        TEXT("{\"status\":\"not_ready\",\"role\":\"coordinator\",\"reason\":\"The disk does not "
+                             "complete writes\"}"));
+    else if (status.is_caught_up)
         request_respond(req, 200, TEXT("{\"status\":\"ready\",\"role\":\"coordinator\"}"));
     else
         request_respond(
@@ -123,10 +127,11 @@ void api_readyz(struct request *req)
     (void)snprintf(leader, sizeof leader, status.leader_id == 0 ? "none known" : "node %u", status.leader_id);
     (void)snprintf(applied, sizeof applied, "index %llu", (unsigned long long)status.applied_index);
     const struct api_check checks[] = {
-        {"storage", !api->is_storage_full,
-         api->is_storage_full ? "nearly full"
-         : status.is_damaged  ? "damaged, awaiting the next snapshot"
-                              : "ok"},
+        {"storage", !api->is_storage_full && !status.is_stalled,
+         api->is_storage_full     ? "nearly full"
+         : status.is_disk_stalled ? "the disk does not complete writes"
+         : status.is_damaged      ? "damaged, awaiting the next snapshot"
+                                  : "ok"},
         {"leader", status.leader_id != 0, leader},
         {"applied", status.is_caught_up, applied},
         {"stopping", !api->is_stopping, api->is_stopping ? "stopping" : "no"},

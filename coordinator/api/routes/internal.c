@@ -6,6 +6,7 @@
 #include "common/base/mem.h"
 #include "coordinator/api/handler.h"
 #include "coordinator/sessions/leader_rpc.h"
+#include "coordinator/sessions/peer_health.h"
 
 #define FACTS_TIMEOUT_MS 2500u /* Shorter than the sender's timeout, so that the sender receives the outcome. */
 
@@ -177,6 +178,9 @@ void api_internal_gossip(struct request *req)
     check_sender(req, (uint32_t)node);
     record_claims(req, (uint32_t)node, now);
     record_failed_probes(req, now);
+    struct peer_faults faults = {.is_disk_stalled = json_bool_or(req->body, "disk_stalled", false),
+                                 .is_cut_off = json_bool_or(req->body, "cut_off", false)};
+    peer_health_gossip_received(req->backend->peer_health, (uint32_t)node, faults, now);
     struct json_writer conditions = json_writer_of(&req->api->peers[node].own_conditions);
     text_builder_clear(conditions.out);
     json_put_value(&conditions, json_get(req->body, "own_conditions"));

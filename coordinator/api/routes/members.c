@@ -7,6 +7,7 @@
 #include "common/base/mem.h"
 #include "common/net/http_client.h"
 #include "coordinator/api/handler.h"
+#include "coordinator/sessions/peer_health.h"
 #include "coordinator/sessions/peer_http.h"
 
 #define CATCHING_UP_ENTRIES 1000u
@@ -90,6 +91,21 @@ static void put_identity(struct json_writer *w, const struct cluster_member *mem
     json_field_cstr(w, "raft_address", member->raft_address);
 }
 
+static void put_faults(struct json_writer *w, const struct backend *backend, uint32_t node_id)
+{
+    const struct peer_health *health = backend->peer_health;
+    enum peer_path path = peer_health_path(health, node_id);
+    OWNED(text_builder) error = {0};
+    if (peer_health_is_disk_stalled(health, node_id)) json_field_bool(w, "disk_stalled", true);
+    if (path == PEER_PATH_OK) return;
+    if (path == PEER_PATH_OUTBOUND_FAILS)
+        text_append_format(&error, "requests from coordinator %u to coordinator %u fail: %s", backend->node_id, node_id,
+                           health->peers[node_id].error);
+    else
+        text_append_format(&error, "requests from coordinator %u to coordinator %u fail", node_id, backend->node_id);
+    json_field_text(w, "http_error", text_builder_view(&error));
+}
+
 static void put_member(struct json_writer *w, const struct cluster_view *view, const struct backend *backend,
                        const struct cluster_member *member)
 {
@@ -100,6 +116,7 @@ static void put_member(struct json_writer *w, const struct cluster_view *view, c
     json_field_cstr(w, "status", member_status(view, backend, member->node_id));
     put_positions(w, view, backend, member->node_id);
     json_field_cstr(w, "version", member->version);
+    put_faults(w, backend, member->node_id);
     json_end_object(w);
 }
 

@@ -4,6 +4,7 @@
 #include <inttypes.h>
 
 #include "common/base/clock.h"
+#include "common/net/stream.h"
 #include "coordinator/api/handler.h"
 
 #define CALLS_MAX 32u /* Concurrent calls for one request. */
@@ -127,6 +128,7 @@ void api_nodes(struct request *req)
     survey->targets =
         arena_zalloc(&req->arena, (control->members_count + control->workers.count + 1) * sizeof *survey->targets);
     json_begin_object(w);
+    if (net_stream_has_slow_lookups()) json_field_bool(w, "slow_lookups", true);
     json_field_array(w, "nodes");
     for (const struct cluster_member *m = control->members; m < control->members + control->members_count; m++) {
         char id[12];

@@ -113,7 +113,7 @@ def test_unreachable_advertise_address_is_logged_by_the_peers():
         misconfigured.start()
         for coordinator in others:
             line = coordinator.process.wait_line(f"{PEER_HTTP_FAILED} peer={misconfigured.id}", 30)
-            assert 'cause="no server is listening at this URL"' in line and "fix=" in line
+            assert 'cause="no connection can be opened"' in line and "fix=" in line
         assert misconfigured.api.get("connectors").status == 200
         assert [len(peer_http_errors(c)) for c in others] == [1, 1] and peer_http_errors(misconfigured) == []
         assert [c.raft()["term"] for c in others] == [term] * 2

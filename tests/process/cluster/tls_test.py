@@ -153,7 +153,7 @@ def test_renewed_certificates_are_served_without_a_restart(folder, group):
     ), expiries
 
 
-def test_untrusted_peer_certificate_is_logged_once_and_the_leader_is_kept(folder):
+def test_untrusted_peer_certificate_is_logged_once_and_each_leader_hands_over_at_most_once(folder):
     ports = [free_port(2) for _ in range(3)]
     flags = [
         "--raft-peers",
@@ -189,17 +189,11 @@ def test_untrusted_peer_certificate_is_logged_once_and_the_leader_is_kept(folder
             for peer in set(processes) - {n}:
                 assert "--tls-ca-cert" in process.wait_line(f"{coordinators_test.PEER_HTTP_FAILED} peer={peer}", 60)
         assert [sum(" peer_http_failed " in line for line in p.lines) for p in processes.values()] == [2, 2, 2]
-        assert (
-            len(
-                {
-                    line.split(" leader changed ")[1]
-                    for p in processes.values()
-                    for line in p.lines
-                    if " leader_changed " in line
-                }
-            )
-            == 1
-        )
+        lines = [line for p in processes.values() for line in p.lines]
+        leaders = {line.split(" leader changed ")[1] for line in lines if " leader_changed " in line}
+        handovers = [sum(" leader_unreachable " in line for line in p.lines) for p in processes.values()]
+        assert max(handovers) <= 1
+        assert sum(not leader.startswith("leader=0 ") for leader in leaders) <= 1 + sum(handovers)
     finally:
         for process in processes.values():
             process.stop()

@@ -18,7 +18,9 @@ from tests.harness.browser import Page
 from tests.harness.cluster import Cluster
 from tests.harness.filters import deploy_filters, filter_program
 from tests.harness.load import Source
+from tests.harness.preload import HungDisk
 from tests.harness.process import ROOT, wait_until
+from tests.process.health.stalls_test import RARE_ELECTIONS, stall_a_follower
 
 # JavaScript that returns, for each pipeline tile, its text and whether its worker is lost.
 TILES = "[...document.querySelectorAll('.tile')].map(t => { const card = t.closest('.worker'); return [t.textContent, card.classList.contains('gone')]; })"
@@ -56,6 +58,21 @@ def test_overview_shows_a_worker_failover(cluster, page):
     assert [url for url in page.requests if not url.startswith(tuple(own_urls))] == []
     # Network errors are expected from the killed coordinator.
     assert [p for p in page.problems if p.get("entry", {}).get("source") != "network"] == []
+
+
+def test_coordinator_with_a_hung_disk_is_named(page):
+    cluster = Cluster(coordinators=3, workers=1, coordinator_flags=RARE_ELECTIONS)
+    disks = {c: HungDisk(c) for c in cluster.coordinators}
+    with cluster:
+        page.open(f"{cluster.followers()[0].url}/ui")
+        page.wait_text("Ready for the first pipeline", "h1")
+        stalled = stall_a_follower(cluster, disks)
+        page.wait_text(f"Coordinator {stalled.id} has a disk that does not complete writes")
+        page.run("location.hash = '#/cluster'")
+        page.wait_text("Check the disk of its data directory")
+        page.open(f"{stalled.url}/ui")
+        page.wait_text(f"The disk of coordinator {stalled.id} does not complete writes", "#notice")
+        disks[stalled].release()
 
 
 def test_outage_of_a_frozen_worker_counts_from_its_last_message(page):

@@ -9,6 +9,7 @@
 
 #include "common/base/mem.h"
 #include "coordinator/sessions/leader_rpc.h"
+#include "coordinator/sessions/peer_health.h"
 #include "tests/unit/coordinator/sessions/state.h"
 #include "tests/unit/test.h"
 
@@ -18,6 +19,7 @@ struct fixture {
     struct state state;
     struct net_loop *loop;
     struct backend backend;
+    struct peer_health peer_health;
     struct leader_rpc *leader_rpc;
     int frozen; /* Listening socket of the frozen leader. */
     char url[40];
@@ -86,6 +88,7 @@ static void fixture_open(struct fixture *fixture)
     fixture->backend = (struct backend){.self = fixture,
                                         .loop = fixture->loop,
                                         .node_id = 1,
+                                        .peer_health = &fixture->peer_health,
                                         .peer_keys = {.count = 1},
                                         .status = status,
                                         .propose = propose,
