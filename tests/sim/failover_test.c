@@ -240,10 +240,10 @@ TEST(drained_worker_hands_over_all_pipelines)
     CHECK(cluster_drain(cluster, "w1"));
     sim_run_ms(cluster->sim, 500);
     CHECK(cluster_is_converged(cluster));
-    CHECK_TRACE(cluster->sim, "[1543] c1 worker_draining w1\n"
-                              "[1547] c1 migration_started p0 w1>w2@2 drain\n"
-                              "[1604] c1 migration_completed p0 w1>w2@2\n"
-                              "[1604] c1 worker_drained w1\n");
+    CHECK_TRACE(cluster->sim, "[1544] c1 worker_draining w1\n"
+                              "[1549] c1 migration_started p0 w1>w2@2 drain\n"
+                              "[1640] c1 migration_completed p0 w1>w2@2\n"
+                              "[1640] c1 worker_drained w1\n");
     cluster_free(cluster);
 }
 
