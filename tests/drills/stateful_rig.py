@@ -261,3 +261,20 @@ class StatefulRig(Rig):
         )
         if missing or unexpected:
             self.drill.note(f"{topic}: first missing {missing[:2]}, first wrong {unexpected[:2]}")
+
+    def gate_exactly_once(self):
+        """Require exactly-once results. If the broker does not support QoS 2, require a log message instead."""
+        if self.cluster.broker.has_qos_2:
+            self.drill.gate(
+                "duplicate results at QoS 2",
+                self.results.duplicate_count(PATTERN_TOPICS),
+                0,
+                "",
+                is_exact=True,
+                n=self.results.count,
+            )
+            return
+        is_logged = any(
+            'unsupported="QoS 2"' in line for worker in self.cluster.workers for line in worker.process.lines
+        )
+        self.drill.check_never("missing QoS 2 support not logged", not is_logged)

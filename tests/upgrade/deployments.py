@@ -75,6 +75,7 @@ class Machine:
         self.site, self.number, self.binary, self.flags = site, number, binary, flags
         self.name, self.url = f"machine{number}", f"https://127.0.0.{number}:{site.port}"
         self.id = self.api = self.process = None
+        self.is_stalled = False
         self.data_dir = site.home(number) / ("site/.perun" if number == 1 else f".perun/m{number}.join") / "coordinator"
 
     def start(self):

@@ -6,7 +6,7 @@ import threading
 import time
 
 from tests.drills.rig import HANG_S
-from tests.drills.stateful_rig import PATTERN_TOPICS, PATTERNS, TOTALS, StatefulRig, totals_of
+from tests.drills.stateful_rig import PATTERNS, TOTALS, StatefulRig, totals_of
 from tests.harness.process import wait_until
 
 ABOUT = {
@@ -189,22 +189,6 @@ FAULTS = {
 NEEDS_FIREWALL = ("cut-link", "cut-from-coordinators")
 
 
-def gate_exactly_once(rig):
-    """Require exactly-once results. If the broker does not support QoS 2, require a log message about that instead."""
-    if rig.cluster.broker.has_qos_2:
-        rig.drill.gate(
-            "duplicate results at QoS 2",
-            rig.results.duplicate_count(PATTERN_TOPICS),
-            0,
-            "",
-            is_exact=True,
-            n=rig.results.count,
-        )
-        return
-    is_logged = any('unsupported="QoS 2"' in line for worker in rig.cluster.workers for line in worker.process.lines)
-    rig.drill.check_never("missing QoS 2 support not logged", not is_logged)
-
-
 def run(drill, only=(), gates=None, ping_flags=RELAXED_PINGS):
     """Run the drill. `only` selects the faults, and `gates` holds the recovery time limits for gate_samples()."""
     names = (
@@ -234,7 +218,7 @@ def run(drill, only=(), gates=None, ping_flags=RELAXED_PINGS):
         lost = sum(p["states_lost"] for p in rig.placements().values())
         patterns = rig.finish()
         drill.gate("states lost", abs(lost - rig.losses), 0, "", is_exact=True)
-        gate_exactly_once(rig)
+        rig.gate_exactly_once()
         rig.compare("out/totals", rig.totals(), totals_of(rig.source.sent))
         for topic, wanted in patterns.items():
             rig.compare(topic, rig.results.deduplicated(topic), wanted)
