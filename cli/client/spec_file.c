@@ -342,8 +342,8 @@ void spec_item_warn_of_loss(const struct spec_item *item, const struct json *con
     if (!warnings_is_new("W036 %s", item->name)) return;
     fflush(stdout);
     fprintf(stderr,
-            "%s: connector %s: warning W036: with `client: \"paho\"`, pipelines that read from this connector "
-            "can lose events when a worker fails (use `client: \"native\"` with an mqtt:// or mqtts:// listener)\n",
+            "%s: connector %s: warning W036: with `client: \"paho\"`, sources can lose events when a worker fails, and "
+            "sinks can crash the worker (use `client: \"native\"` with an mqtt:// or mqtts:// listener)\n",
             item->path, item->name);
 }
 

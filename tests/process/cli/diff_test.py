@@ -389,10 +389,10 @@ def test_the_paho_warning_follows_the_current_cluster_connector(single, tmp_path
 
     for client, count in (("paho", 1), ("native", 0), ("paho", 1)):
         change(spec, connector=lambda c: c["params"].update(client=client))
-        # Both the connector and the program that reads from it get a warning.
-        assert warnings("apply", spec, "--allow-duplicates") == warnings("diff", spec) == 2 * count
-        assert warnings("check", program, "--server", single.peer_urls[0]) == count
-        assert warnings("check", program, "--connectors", spec) == count
+        # The connector gets a warning, and so do the program's source and sink.
+        assert warnings("apply", spec, "--allow-duplicates") == warnings("diff", spec) == 3 * count
+        assert warnings("check", program, "--server", single.peer_urls[0]) == 2 * count
+        assert warnings("check", program, "--connectors", spec) == 2 * count
 
 
 def test_connector_update_keeps_state_and_a_viewer_gets_a_partial_diff(tmp_path):

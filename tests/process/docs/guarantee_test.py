@@ -38,7 +38,7 @@ def check(source, *flags):
         ('R.from(mq, topic: "spBv1.0/#", format: "sparkplug")' + ROWS, "best effort", "with QoS 0"),
         (IN.replace("mq", "paho") + ROWS, "best effort", "before they are processed"),
         (IN.replace("mq", "clean") + EXACT, "best effort", "source uses clean"),
-        (IN + COUNT + EXACT.replace("mq", "paho"), "at least once", "sink's client"),
+        (IN + COUNT + EXACT.replace("mq", "paho"), "at least once", "publishes with QoS 1"),
         (IN + COUNT + EXACT.replace("mq", "clean"), "at least once", "sink uses clean"),
         (IN + '.to(other, topic: "out")', "exactly once", None),
         (IN + COUNT + '.to(other, topic: "out")', "exactly once", None),
