@@ -222,7 +222,9 @@ static bool fire_due_timers(struct pipeline *p, int64_t to_ms)
             continue;
         }
         p->scheduler.clock_ms = clock_later(p->scheduler.clock_ms, due_ms);
+        if (p->event_time == NULL) p->scheduler.overdue_ms = (uint64_t)clock_later(to_ms - p->scheduler.clock_ms, 0);
         clock_fire(p, stage, due_ms);
+        p->scheduler.overdue_ms = 0;
     }
     return true;
 }

@@ -261,3 +261,18 @@ def check_state_reset(sums, events):
     assert sorted(sums.sums) == [
         (seq + 2 * SENSORS, n, total + 2 * SENSORS * LENGTH) for seq, n, total in expected(LENGTH * SENSORS)
     ]
+
+
+def test_timers_that_fire_while_shards_merge_do_not_expire():
+    """The shards stop at different times, so their merge fires the timers in between."""
+    delayed = PROGRAM + 'stream Late = In.partition_by(sensor).delay(5s).to(mq, topic: "out/late", expires: 1h)'
+    with Cluster(coordinators=1, workers=2) as cluster:
+        late = Sink(cluster.broker.port, ["out/late"], client_id="test-late")
+        sums, events = deploy(cluster, 4, delayed)
+        events.start(4 * RATE)
+        assert late.wait_distinct(3 * SENSORS)
+        events.stop()
+        assert rescale(cluster, 1, delayed) == []
+        assert late.wait_distinct(events.sent)
+        for client in late, sums, events:
+            client.close()

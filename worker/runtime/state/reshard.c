@@ -154,7 +154,8 @@ void reshard_finish(struct runner *runner)
     standby_start(runner->replication);
     runner->data->queues = queues;
     runner->data->last_output_id = (struct output_id){.series = rng_seed_from_system()};
-    if (runner->reshard.failure.length > 0) pipeline_miss_share(runner->pipeline, clock_wall_ms());
+    runner->data->logged_ms = clock_wall_ms(); /* The import can fire timers, whose outputs need a time to expire. */
+    if (runner->reshard.failure.length > 0) pipeline_miss_share(runner->pipeline, runner->data->logged_ms);
     activity_begin(&runner->data->owner);
     pipeline_finish_import(runner->pipeline);
     activity_end();
