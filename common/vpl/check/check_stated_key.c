@@ -49,6 +49,7 @@ void check_chain_op(struct checker *c, struct stream_state *state, const struct 
     if (op_is(op, OP_ID_WINDOW)) chain->window = op;
     if (op_is(op, OP_ID_AGGREGATE) || op_is(op, OP_ID_ALARM)) chain->window = NULL;
     if (op_is(op, OP_ID_AGGREGATE)) chain->has_running_aggregate = state->window == NULL;
+    if (op_is(op, OP_ID_ALARM)) chain->has_running_aggregate = false;
     if ((op->info->args == OP_ARGS_ITEMS && !op->copies_all_fields) || op_is(op, OP_ID_PROCESS))
         state->scope.sequence = chain->sequence = NULL;
 }
