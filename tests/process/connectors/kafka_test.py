@@ -366,7 +366,10 @@ def test_tls_and_sasl_verify_both_sides(scene, shared):
         ({"sasl_mechanism": "SCRAM-SHA-512"}, "supported mechanisms: PLAIN"),
     ]:
         scene.put_connector("tried", "kafka", {name: value for name, value in (valid | changes).items() if value})
-        assert message in scene.api.post("connectors/test", {"name": "tried"}).json["error"], changes
+        error = scene.api.post("connectors/test", {"name": "tried"}).json["error"]
+        assert message in error, changes
+        needs_newer_library = "sasl_mechanism" in changes and confluent_kafka.libversion()[1] < 0x02060100
+        assert ("Kafka 4 needs librdkafka 2.6.1" in error) == needs_newer_library, error
     scene.log.create(scene.name)
     scene.configure(**valid)
     scene.deploy_program(scene.source() + COUNTER)

@@ -6,6 +6,7 @@
 #include "worker/connectors/api/credential_files.h"
 
 #define RETRY_MS 100
+#define SCRAM_FIXED_VERSION 0x02060100 /* Kafka 4 refuses the SCRAM nonce of librdkafka before 2.6.1. */
 
 struct librdkafka rd;
 
@@ -60,6 +61,10 @@ static bool fail(const struct kafka *kafka, rd_kafka_resp_err_t error, const cha
         end = CONNECTION_UNREACHABLE;
         fix = "check the brokers, their advertised.listeners, and whether they require tls or a username";
     }
+    const char *mechanism = connector_param_or_default(&kafka->client->params, "kafka", "sasl_mechanism");
+    if (error == RD_KAFKA_RESP_ERR__AUTHENTICATION && strstr(mechanism, "SCRAM") != NULL &&
+        rd.rd_kafka_version() < SCRAM_FIXED_VERSION)
+        fix = "check username, password and sasl_mechanism; SCRAM with Kafka 4 needs librdkafka 2.6.1 or later";
     if (fix == NULL) fix = "check the state of the Kafka cluster";
     if (topic == NULL) return log_fail(kafka->client, end, "Kafka: %s; %s", cause, fix);
     return log_fail(kafka->client, end, "Kafka topic \"%s\": %s; %s", topic, cause, fix);

@@ -60,7 +60,8 @@
     X(rd_kafka_topic_partition_list_add) \
     X(rd_kafka_topic_partition_list_destroy) \
     X(rd_kafka_topic_partition_list_find) \
-    X(rd_kafka_topic_partition_list_new)
+    X(rd_kafka_topic_partition_list_new) \
+    X(rd_kafka_version)
 
 extern struct librdkafka {
     LIBRDKAFKA_FUNCTIONS(SHARED_LIBRARY_FIELD)
