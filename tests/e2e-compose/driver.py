@@ -226,11 +226,18 @@ def add_to_sum(project, files, n):
 
 
 def restart_without(project, missing):
-    """Kill all nodes, as in a power failure, and start all of them except the coordinator `missing`."""
+    """Kill all nodes, as in a power failure, and start all of them except `missing`, as docker/README.md does."""
     nodes = {service: c for service, c in project.inspect().items() if service in CLUSTER - {"mosquitto"}}
     project.run("docker", "kill", *(c["Id"] for c in nodes.values()))
-    project.run("docker", "start", *(c["Id"] for service, c in nodes.items() if service != missing))
+    arguments = re.search(r" up --wait (--no-deps .*\n.*)", (DOCKER / "README.md").read_text())[1]
+    project.compose(["docker-compose.yml"], "up", "-d", *project.run("bash", "-c", f"echo {arguments}").split())
     wait_until(lambda: project.healthy() == CLUSTER - {missing}, 300, f"a cluster without {missing}", every=0.2)
+
+
+def check_up_replaces_nothing(project):
+    containers = set(project.ids("ps", "-a"))
+    project.compose(["docker-compose.yml"], "up", "-d", "--no-build")
+    assert set(project.ids("ps", "-a")) == containers, "a plain `up` has replaced containers"
 
 
 def check_workers_list_all_coordinators(project):
@@ -262,6 +269,7 @@ def check_state_across_restarts(project, note):
     restart_without(project, "coordinator-1")  # The two workers that hold the first rule prefer this coordinator.
     note.equal("sum after a restart without coordinator-1", add(1000), 1111)
     note.equal("state resets", project.api(2).get("events?kind=state_lost").json["events"], [])
+    check_up_replaces_nothing(project)
 
 
 def run_tutorial(project, note):
@@ -364,6 +372,8 @@ def check_upgrades(parent, note, is_site):
         project.shell(upgrade_site if is_site else upgrade_cluster)
         assert project.images() == dict.fromkeys(services, image)
         wait_until(lambda: api.get("/readyz").status == 200, 60, "the upgraded coordinator", every=0.2)
+        if not is_site:
+            check_up_replaces_nothing(project)
 
         project.shell(MAKE_DIRECTORIES_OBSOLETE)
         advice = '"Upgrade with Compose"'
