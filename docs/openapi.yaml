@@ -2175,8 +2175,8 @@ schemas:
       missing: Sequence numbers that [gap detection](../vpl/connectors.md#gap-detection) found missing.
       unaccounted: Inputs without a recorded outcome. It should always be 0.
       repeated: >-
-        Inputs that were redelivered or had an old sequence number, and may have duplicated outputs. Skipped duplicates
-        do not count.
+        Inputs that were redelivered or had an old sequence number, and may have duplicated outputs. Redeliveries do
+        not count if the pipeline recognizes and skips those that it has processed.
       lost: Dropped inputs, plus outputs that reached neither a sink nor a dead letter topic.
       sessions_lost: Broker sessions lost in the current epoch.
       state_rejected: Events rejected at the state budget.

@@ -1,6 +1,7 @@
 // Alarms screen, the page of one alarm, and the alarm panel of the overview. The coordinator filters, sorts and pages
 // the list, so the browser holds only one page.
-import { html, icon, render, ago, clock, count, plural, link, segments, display, debounced, number, $ } from './dom.js';
+import { html, icon, render, ago, clock, count, plural, link, segments, debounced, number, $ } from './dom.js';
+import { display, displayKey, keepLargeIntegers } from './dom.js';
 import { get, send } from './api.js';
 import { baseOf } from './store.js';
 import { attempt, confirm } from './actions.js';
@@ -15,10 +16,6 @@ const PAGE_ALARMS = 50,
   TIMEOUT_MS = 10000;
 
 export const title = () => 'Alarms';
-
-// A JavaScript number would round a 64-bit device id.
-const keepLargeIntegers = (_, value, context) =>
-  Number.isInteger(value) && !Number.isSafeInteger(value) && context ? JSON.rawJSON(context.source) : value;
 
 // Requests `path()` repeatedly while the page is visible, and passes the response or the error to `show`.
 function poll(path, show) {
@@ -44,7 +41,7 @@ function poll(path, show) {
 
 // ---- The list ----
 const shortened = text => (text.length > TEXT_MAX ? `${text.slice(0, TEXT_MAX)}…` : text);
-const keyOf = a => (a.key === null ? '–' : display(a.key) || '""');
+const keyOf = a => (a.key === null ? '–' : displayKey(a.key) || '""');
 const pairs = object =>
   typeof object === 'string'
     ? object

@@ -1,6 +1,6 @@
 // Runs the edited and the deployed program on the pipeline's past inputs, and shows how their results differ, like
 // `perun diff --since`.
-import { html, icon, clock, count, plural, segments } from './dom.js';
+import { html, icon, clock, count, plural, segments, displayKey, keepLargeIntegers } from './dom.js';
 import { stream } from './api.js';
 
 const PERIODS = { '1h': 'Last hour', '6h': 'Last 6 hours', '24h': 'Last 24 hours', '7d': 'Last 7 days' },
@@ -65,8 +65,17 @@ const countsTable = (title, rows) =>
       )}</tbody></table>`
     : '';
 
+// The key of an example is JSON text, which is truncated if it is long.
+function keyOf({ key }) {
+  try {
+    return key.startsWith('[') ? displayKey(JSON.parse(key, keepLargeIntegers)) : key;
+  } catch {
+    return key;
+  }
+}
+
 const example = e => html`<li><span><b>${KINDS[e.kind]}</b> <time>${clock(e.time, true)}</time></span>
-  <code>${e.topic ? `${e.topic}  ` : ''}${e.key ?? e.payload}</code>
+  <code>${e.topic ? `${e.topic}  ` : ''}${e.key ? keyOf(e) : e.payload}</code>
   ${e.fields?.map(f => html`<code class="differs">${f.name}: ${f.old ?? '(missing)'} → ${f.new ?? '(missing)'}</code>`)}</li>`;
 const changedFields = ({ fields }) =>
   fields?.length ? html`<p class="why">Changed fields: ${fields.map(f => `${f.name} (${count(f.changed)})`).join(', ')}</p>` : '';

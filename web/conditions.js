@@ -51,10 +51,14 @@ function row(list, { group, pipeline }) {
   }</li>`;
 }
 
+// `perun doctor` still lists such a note, for example that an idle Mosquitto has not published its count of drops.
+const isHarmless = c => c.severity === 'info' && c.cause?.includes('; this is harmless');
+
 const inScope = ({ group, pipeline }) =>
   state.conditions.filter(
     c =>
       (pipeline || c.file || c.severity !== 'info') &&
+      !isHarmless(c) &&
       affectedBy(c).some(p => (!group || p.group === group) && (!pipeline || p.pipeline === pipeline)),
   );
 

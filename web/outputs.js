@@ -1,5 +1,5 @@
 // The table of a pipeline's recent outputs, with one column per field.
-import { html, icon, clock, display, plural } from './dom.js';
+import { html, icon, clock, display, displayKey, plural } from './dom.js';
 import { payloadText } from './samples.js';
 
 const COLUMNS_MAX = 24,
@@ -47,11 +47,12 @@ function columnsOf(outputs, names) {
       cell = cellsOf(values, side);
     return { name, side, cell: o => cell(valueOf(o)) };
   };
+  const readable = (o, value) => (Array.isArray(value) && display(value) === display(o.key) ? displayKey(value) : value);
   const hasKeyField = o => o.key === null || [...o.fields.values()].some(value => display(value) === display(o.key));
   return [
     outputs.some(o => o.stream !== outputs[0].stream) && column('Stream', o => o.stream),
-    !outputs.every(hasKeyField) && column('Key', o => o.key ?? undefined),
-    ...names.map(name => column(name, o => o.fields.get(name))),
+    !outputs.every(hasKeyField) && column('Key', o => readable(o, o.key ?? undefined)),
+    ...names.map(name => column(name, o => readable(o, o.fields.get(name)))),
     outputs.some(o => o.destination) && column('Sent to', o => o.destination),
   ].filter(Boolean);
 }

@@ -59,7 +59,7 @@ function backlogRow(b) {
 }
 
 const repeatedNote = n => html`<p class="facts" id="repeated">${plural(n, 'input')} arrived as a redelivery or with an old
-  sequence number. Redeliveries are normal after a reconnect, and repeat a result only if the input was already processed.</p>`;
+  sequence number. Such an input can repeat a result if it was already processed.</p>`;
 
 function siblings(p) {
   const all = replicas(p.group, p.base);

@@ -1,6 +1,6 @@
 // Results tab of a pipeline. Plots the numeric fields of its outputs per key, and lists recent outputs and errors.
 import { html, icon, render, clock, count, plural, now, options, $ } from './dom.js';
-import { compareNames, debounced, display, segments } from './dom.js';
+import { compareNames, debounced, display, displayKey, segments } from './dom.js';
 import { follow } from './api.js';
 import { baseOf, state, watch } from './store.js';
 import { chart, toSeries, SERIES_MAX, SERIES_OPTIONS } from './chart.js';
@@ -171,7 +171,7 @@ export function mountResults(root, group, name) {
         time,
         stream,
         hasKey,
-        key: hasKey ? display(key) : destination || stream,
+        key: hasKey ? displayKey(key) : destination || stream,
         fields: new Map([...fields].filter(([, value]) => isPlottable(value)).slice(0, FIELDS_MAX)),
       });
       if (tail.points.length > POINTS_MAX) tail.points.shift();

@@ -1,5 +1,5 @@
 // State tab of a pipeline. Shows open windows, table rows and partial matches by key, one page at a time.
-import { html, icon, render, clock, count, plural, segments, display, debounced, compareNames, $ } from './dom.js';
+import { html, icon, render, clock, count, plural, segments, display, displayKey, debounced, compareNames, $ } from './dom.js';
 import { get, send } from './api.js';
 import { baseOf } from './store.js';
 import { attempt, confirm, notify } from './actions.js';
@@ -33,7 +33,7 @@ function operatorTable(entries) {
   const properties = columns(rows).filter(name => name !== 'values'),
     values = columns(rows.map(r => r.values)),
     hasTimers = entries.some(e => e.due);
-  const keyCell = e => html`<th scope="row" rowspan="${e.rows.length || 1}">${display(e.key ?? 'all events')}
+  const keyCell = e => html`<th scope="row" rowspan="${e.rows.length || 1}">${displayKey(e.key ?? 'all events')}
     ${e.incomplete ? html`<small>${icon('degraded')} incomplete</small>` : ''}
     ${e.rows_total > e.rows.length ? html`<small>${e.rows.length} of ${plural(e.rows_total, 'row')}</small>` : ''}</th>`;
   const entryRows = e =>

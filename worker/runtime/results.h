@@ -44,7 +44,7 @@ struct host_counts {
     uint64_t events_buffered; /* Matched inputs that produced no immediate output. */
     uint64_t events_of_others; /* Filtered inputs that belong to another replica. */
     uint64_t input_gaps; /* Missing sequence numbers in streams with a `sequence` option. */
-    uint64_t input_repeats; /* Inputs that were redelivered or repeated a sequence number. */
+    uint64_t input_repeats; /* Redeliveries that may have been processed twice, and repeated sequence numbers. */
     uint64_t input_restarts;
     uint64_t input_unnumbered;
     uint64_t invalid_times; /* Events with a missing, unreadable or implausible time. */

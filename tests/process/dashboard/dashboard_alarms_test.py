@@ -227,3 +227,26 @@ def test_a_cold_store_shows_its_values(tmp_path):
         page.wait_text("celsius: -12.4", "#newest")
         if os.environ.get("PERUN_PICTURES"):
             page.screenshot(ROOT / "docs/pictures/cold-store.png")
+
+
+def test_a_composite_key_is_readable_and_filters_use_the_exact_key(tmp_path):
+    keys = {
+        "lyon / LYO-02": ("lyon", "LYO-02"),
+        '"a / b" / c': ("a / b", "c"),
+        'a / "b / c"': ("a", "b / c"),
+    }
+    rule = 'stream Low = T.from(mq, topic: "tanks").partition_by([site, id]).alarm(when: level < 9).to(mq, topic: "o")'
+    with Cluster(coordinators=1, workers=1) as cluster, Page(tmp_path) as page:
+        cluster.add_mqtt_connector()
+        cluster.deploy("g", {"p": rule})
+        publish(cluster, [{"site": site, "id": tank, "level": 5} for site, tank in keys.values()])
+        page.open(f"{cluster.api().url}/ui/#/p/g/p")
+        for selector, key in itertools.product(["#outputs", "#plot .series"], keys):
+            page.wait_text(key, selector)
+        for screen, cells, field in ("p/g/p/state", "#state tbody th", "#key"), ("alarms", KEYS, "#search"):
+            page.run(f"location.hash = '#/{screen}'")
+            wait_until(lambda cells=cells: {text.strip() for text in page.texts(cells)} == set(keys), 60, "all keys")
+            page.fill(field, '["lyon","LYO-02"]')
+            wait_until(lambda cells=cells: len(page.texts(cells)) == 1, 60, "one key")
+        page.click(".alarms tbody a")
+        page.wait_text("Low: lyon / LYO-02", "h1")

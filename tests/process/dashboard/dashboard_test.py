@@ -13,7 +13,7 @@ import urllib.request
 import pytest
 
 from tests.api.scripted_worker import ScriptedWorker
-from tests.harness import stateful
+from tests.harness import alarms, stateful
 from tests.harness.browser import Page
 from tests.harness.cluster import Cluster
 from tests.harness.filters import deploy_filters, filter_program
@@ -248,6 +248,28 @@ def test_repeated_inputs_are_explained_on_the_pipeline_screen(single, page):
     page.wait_text("2 inputs arrived as a redelivery or with an old sequence number", "#repeated")
     page.review("repeated")
     assert single.api().get("workers/w1").json["memory_used_bytes"] > 1 << 20
+
+
+def test_a_rule_shows_only_the_notes_that_apply_to_it(page):
+    cluster = Cluster(coordinators=1, workers=1)
+    cluster.broker.config.write_text(cluster.broker.config.read_text() + "sys_interval 0\n")
+    with cluster:
+        cluster.add_mqtt_connector()
+        rule = 'stream S = E.from(mq, topic: "in")%s.to(mq, topic: "out")'
+        cluster.deploy("d", {"direct": rule % ""})
+        cluster.deploy("g", {"stateful": rule % ".aggregate(n: count())"})
+        (worker,) = cluster.workers
+        worker.process.freeze()
+        alarms.publish(cluster, [{}] * 3, "in")
+        worker.kill()
+        worker.start()
+        wait_until(lambda: "this is harmless" in str(cluster.api().get("conditions").json), 60, "the note on drops")
+        page.open(f"{cluster.coordinators[0].url}/ui/#/p/d/direct")
+        page.wait_text("3 inputs arrived as a redelivery", "#repeated")
+        page.run("location.hash = '#/p/g/stateful'")
+        page.wait_text("stateful", "h1")
+        shown = page.wait_text("3 in, 3 out")
+        assert "redelivery" not in shown and "cannot be detected" not in shown
 
 
 def test_page_switches_away_from_a_frozen_coordinator(cluster, page):

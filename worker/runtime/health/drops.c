@@ -127,6 +127,7 @@ static void report_reading(const struct channel *channel, uint64_t reading)
     condition->is_changed = true;
 }
 
+/* The dashboard omits information whose cause contains "; this is harmless". */
 static void check_detection(const struct channel *channel, const struct peer_drops *drops)
 {
     const char *topic = channel->class->source->drops_topic;

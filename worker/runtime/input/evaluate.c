@@ -78,7 +78,6 @@ static void count_skipped(const struct channel *channel, struct text topic)
 static void channel_handle_result(struct channel *channel, const struct connection_message *message,
                                   const struct pipeline_result *result, uint64_t now_ms)
 {
-    channel->data->redelivered += message->is_duplicate;
     if (UNLIKELY(result->has_no_source)) count_skipped(channel, message->topic);
     if (UNLIKELY(channel->runner->data->tracers != NULL)) trace_result(channel, message->topic, result);
     channel_check_sequence(channel, message, result, now_ms);

@@ -46,7 +46,7 @@ struct channel_data {
     /* An update replaces an overlapping filter of this session, or one that is shared or in another session. Both are
      * cleared once the channel has subscribed. */
     bool replaces_own_filter, replaces_other_filter;
-    uint64_t redelivered; /* Inputs that were processed although the broker flagged them as duplicates. */
+    uint64_t redelivered; /* Redelivered inputs that may have been processed twice. */
     struct connect_permit permit;
     struct breaker_member breaker;
     /* For a retired channel, the loop time at which the session is assumed to have expired. */
