@@ -373,6 +373,7 @@ def one_machine(rule):
     rule.deploy(LOOKUP.replace(TO, ".where(Limits is null).window(9).aggregate(n: count())" + TO))
     rule.publish({"k": 1}, qos=0)
     rule.expect("inputs_at_most_once")
+    assert "a change at QoS 0 is missed while perun is stopped" in rule.cli("doctor")
     rule.expect("no_input", "stream Limits")  # It takes as long to appear as an empty table.
     rule.assert_never_unhealthy()
     assert cluster.api().get("conditions").json["health"] == "healthy"
