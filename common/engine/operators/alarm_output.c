@@ -155,6 +155,9 @@ void alarm_output_run(struct pipeline *p, struct stage *stage, const struct alar
 {
     struct key key = cell_key(&stage->store, output->cell);
     struct stage *upstream = p->alarms.announcing;
+    /* An alarm is raised only once, so its output must not expire because the window before it has closed late. */
+    uint64_t overdue_ms = p->scheduler.overdue_ms;
+    p->scheduler.overdue_ms = 0;
     ((struct alarm_context *)stage->context)->output = output;
     p->alarms.announcing = output->transition == ALARM_REPEATED ? NULL : stage;
     if (alarm_has_event(output->cell))
@@ -162,4 +165,5 @@ void alarm_output_run(struct pipeline *p, struct stage *stage, const struct alar
     else
         deliver_key(p, stage, key, complete_output);
     p->alarms.announcing = upstream;
+    p->scheduler.overdue_ms = overdue_ms;
 }

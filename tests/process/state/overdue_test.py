@@ -68,6 +68,21 @@ def test_overdue_outputs_expire_and_postponed_ones_do_not(fault):
             device.wait("all" if fault == "pause" else "fresh", name)
 
 
+def test_the_alarm_of_an_overdue_result_does_not_expire():
+    alarms = {"hot": 'Window.alarm(when: n == "window")', "late": 'Delay.alarm(when: n == "delay")'}
+    # The stream Copy receives the window's result after the alarm, and its output must still expire.
+    with running(program(OVERDUE | alarms | {"copy": "Window"})) as (_, worker, device):
+        device.send(1)
+        worker.process.terminate(60)
+        stale = outlast_timers()
+        worker.start()
+        for name in alarms:
+            device.wait("fresh", name)
+        resumed_ms = now_ms()
+        wait_until(lambda: any(o["at"] > resumed_ms for o in device.outputs("fresh")), 60, "a new output")
+        assert {o["n"] for o in device.outputs("fresh") if o["at"] in stale} <= set(alarms)
+
+
 def test_a_standby_computes_the_same_deadlines():
     with running(program({"delay": OVERDUE["delay"]}), workers=2) as (
         cluster,
