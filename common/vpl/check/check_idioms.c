@@ -41,14 +41,15 @@ static const char *per_window_hint(struct checker *c, const struct stream_state 
     const char *window = source_as_line(c, state->chain.window->from, state->chain.window->to);
     const char *key = state->key != NULL ? source_as_line(c, state->key->from, state->key->to) : NULL;
     const char *result = op->number > 1 ? front_format(front, "collect(x)[0:%" PRId64 "]", op->number) : "first(x)";
-    /* A further key would move the bounds of a window that depends on the events of its key. */
-    const struct program_window *bounds = &state->chain.window->window;
-    if (op_is(op, OP_ID_DISTINCT) && (bounds->kind != PROGRAM_WINDOW_TIME || bounds->is_from_first)) {
-        result = "unique(collect(x))";
-    } else if (op_is(op, OP_ID_DISTINCT)) {
+    if (op_is(op, OP_ID_DISTINCT)) {
+        const struct program_window *bounds = &state->chain.window->window;
         const struct expr *value = op->args.count > 0 ? op->args.items[0].value : NULL;
         const char *id = value != NULL ? source_as_line(c, value->from, value->to) : "[x, y]";
-        key = key == NULL || strcmp(key, id) == 0 ? id : front_format(front, "[%s, %s]", key, id);
+        /* A further key would move the bounds of a window that depends on the events of its key. */
+        if (bounds->kind != PROGRAM_WINDOW_TIME || bounds->is_from_first)
+            result = front_format(front, "unique(collect(%s))", id);
+        else
+            key = key == NULL || strcmp(key, id) == 0 ? id : front_format(front, "[%s, %s]", key, id);
     }
     const char *partition = key != NULL ? front_format(front, ".partition_by(%s)", key) : "";
     return front_format(front,
