@@ -1719,7 +1719,7 @@ schemas:
       spec: Spec
     optional: [spec]
     describe:
-      state: "`rolled_back` marks a version that release 0.3 undid automatically."
+      state: "`rolled_back` is reserved."
   Plan:
     properties:
       version: integer
