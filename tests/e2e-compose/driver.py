@@ -37,7 +37,7 @@ KEYS = {"admin": "admin-key-of-the-compose-suite-0001", "worker": "worker-key-of
 RUNNING_SUM = (
     'stream Sum = E.from(sums, topic: "sum/in").emit(sum: (prev(sum) ?? 0) + n).to(sums, topic: "sum/out", qos: 2)'
 )
-# The node marker of 0.3.0 lacks the last two fields, which are the format and a checksum.
+# A node marker without its last two fields, the format and a checksum, counts as an older format.
 MAKE_DIRECTORIES_OBSOLETE = """
 for service in $coordinators; do docker compose exec -T $service sed -i 's/ used .*/ used/' $data/node; done
 docker compose restart $coordinators

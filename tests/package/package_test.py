@@ -210,7 +210,7 @@ def check_site(machine, package):
     assert machine("find", "/etc/perun/site", "-name", ".perun") == ""
     assert machine("cat", KEY_FILE).strip() == key
 
-    # The service of 0.4.0 has no key, and an upgrade must not lock out its clients.
+    # An upgrade must not lock out the clients of a service without a key.
     machine("mv", KEY_FILE, "/root")
     machine.install(package)
     assert "site.key" not in machine("ls", "/etc/perun")
@@ -271,7 +271,7 @@ def test_install_start_upgrade_and_purge(tmp_path):
         assert machine("perun", "apply", "/tmp/c.json", "/tmp/g.json").endswith("group g: created, running\n")
         assert machine(*WORLD_READABLE) == ""
 
-        # Restore the permissions of 0.3.0, and add a key file with the default permissions.
+        # Make the configuration world-readable, and add a key file with the default permissions.
         machine("sh", "-c", "echo key >/etc/perun/key && chgrp -R root /etc/perun && chmod -R a+rX /etc/perun")
         before = machine("systemctl", "show", "-p", "MainPID", "perun-coordinator")
         machine.install(make_package(tmp_path, "0.1.1"))

@@ -149,12 +149,13 @@ def run_and_stop(cluster):
     api.post("pipeline-groups/paused/pause").require_success()
     client.clients.pop().disconnect()
     cluster.brokers[1].process.terminate()
-    client.publish(encode(("bulk", message) for message in BULK))
-    wait_until(lambda: len({p.parent.name for p in cluster.folder.glob("w*/*.queue/*")}) == 2, what="segment files")
     export = cluster.export()
     (cluster.folder / "passphrase").write_text("the passphrase of the cluster")
     save = ["backup", "save", cluster.folder / "cluster.backup", "--passphrase-file", cluster.folder / "passphrase"]
     perun(*save, "--server", cluster.peer_urls[0], "--api-key", cluster.key)
+    # The large inputs follow the backup, because an encrypted copy of them cannot be compressed.
+    client.publish(encode(("bulk", message) for message in BULK))
+    wait_until(lambda: len({p.parent.name for p in cluster.folder.glob("w*/*.queue/*")}) == 2, what="segment files")
     # Only the workers' directories have the last inputs. They stay queued for the paused group. Their outputs for the
     # stopped sink stay pending, and the acks that pass the bridge are lost.
     cluster.bridge.to_target = lambda _: b""

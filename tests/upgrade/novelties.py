@@ -1,4 +1,4 @@
-"""Provokes the findings and the saved state that this version and its predecessor have added."""
+"""Provokes findings and saved state that plain traffic does not create, and that must survive a rollback."""
 import contextlib
 import json
 import socket
@@ -61,8 +61,8 @@ def deploy_credentials(cluster):
         deploy(cluster, name, {"p": f"stream S = timer(1h).emit(n: 1).to({name})"})
 
 
-def use_and_remove_keep(cluster, traffic):
-    """The guide requires the removal of `keep` before a rollback. The ids and the row must survive both."""
+def use_keep(cluster, traffic):
+    """The ids and the row must survive the rollback."""
     operators = ".distinct(seq, keep: 1d).lookup(Rows, id: 1, keep: 1d).where(Rows.on)"
     source = 'stream Rows = Row.from(mq, topic: "ids/row")\n' + rule("ids", "ids/in", operators)
     deploy(cluster, "ids", {"ids": source})
@@ -70,8 +70,6 @@ def use_and_remove_keep(cluster, traffic):
     traffic.send("ids/row", {"id": 1, "on": True})
     traffic.send("ids/in", {"seq": 1}, {"seq": 1}, {"seq": 2})
     traffic.expect("ids", sums([1, 2]))
-    deploy(cluster, "ids", {"ids": source.replace(", keep: 1d", "")})
-    wait_until(lambda: cluster.api().get("pipeline-groups/ids").json["rollout"]["state"] == "done", 90, "the removal")
 
 
 def imitate_takeovers(cluster, traffic):
@@ -121,7 +119,7 @@ def prepare(cluster, traffic):
     traffic.expect("widened", sums([1, 2]))
     wait_until(lambda: api.get("pipeline-groups/new").json["rollout"]["state"] == "done", 90, "the edit")
     api.post("pipeline-groups/new/resume?pipeline=skipping").require_success()
-    use_and_remove_keep(cluster, traffic)
+    use_keep(cluster, traffic)
     imitate_takeovers(cluster, traffic)
     move_to_field_history(cluster)
     traffic.first_results("sum", traffic.count + 300)  # The worker learns that `level` is regular.

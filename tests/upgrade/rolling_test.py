@@ -13,7 +13,7 @@ from tests.harness.peer_call import peer_post
 from tests.harness.process import wait_until
 from tests.upgrade import novelties
 from tests.upgrade.deployments import Deployment, SiteDeployment
-from tests.upgrade.workload import DIVERGING, SAME, Traffic, write_site
+from tests.upgrade.workload import RULES, Traffic, write_site
 
 OLD, NEW = os.path.abspath(os.environ["PERUN_PREVIOUS"]), binary()
 COMMANDS = [
@@ -32,7 +32,7 @@ COMMANDS = [
 ]
 FAULTS = re.compile(
     r" (state_diverged|state_lost|log_damaged|raft_fatal|internal_error|journal_\w+|field_history_failed|session_lost"
-    r"|session_record_\w+|standby_refused|pipeline_crashed) "
+    r"|session_record_\w+|standby_refused|standby_diverged|pipeline_crashed) "
 )
 
 
@@ -40,9 +40,7 @@ def settle(cluster, traffic, step):
     """Waits for the standbys that the guide requires, and compares the results."""
 
     def is_protected():
-        placements = cluster.placements_of("site")
-        is_mixed = len({worker.binary for worker in cluster.workers}) > 1
-        return all((placements[name]["standby"] or {}).get("in_sync") for name in (SAME if is_mixed else placements))
+        return all((placement["standby"] or {}).get("in_sync") for placement in cluster.placements_of("site").values())
 
     print(time.strftime("%X"), step, f"after {traffic.count} inputs")
     wait_until(is_protected, 90, "the standbys", every=0.2)
@@ -64,15 +62,10 @@ def restart_all(cluster, traffic, version):
 
 
 def hand_over(cluster, traffic, worker):
-    def arrives(name):
-        """Each migration must complete. It gets another target if the copy diverges before the handover."""
-        cluster.perun(NEW, f"migrate site/{name} --to {worker.id}")
-        return cluster.placements_of("site")[name]["worker_id"] == worker.id
-
     for name in "alone", "sum", "neighbor":
         if cluster.placements_of("site")[name]["worker_id"] == worker.id:
             cluster.perun(NEW, f"migrate site/{name} --to {cluster.workers[1].id}")
-        assert any(arrives(name) for _ in range(1 if name in SAME else 5))
+        cluster.perun(NEW, f"migrate site/{name} --to {worker.id}")
     settle(cluster, traffic, f"handover to {worker.name}")
     assert {placement["worker_id"] for placement in cluster.placements_of("site").values()} == {worker.id}
 
@@ -80,22 +73,10 @@ def hand_over(cluster, traffic, worker):
 def hand_over_and_kill(cluster, traffic, worker):
     """`worker` is the only one with its version, so each handover and failover changes the version."""
     hand_over(cluster, traffic, worker)
-    with traffic.pause:  # All standbys stay in sync, so all rules fail over.
-        traffic.first_results("null_ids", (traffic.count - 1) // 8)
-        cluster.wait_standbys("site", 90)
-        worker.kill()
+    worker.kill()
     traffic.verify()
     cluster.start_with(worker.binary, [worker])
     settle(cluster, traffic, f"failover from {worker.name}")
-
-    # The feed whose standby has just diverged may wait for its primary. The other rules fail over.
-    hand_over(cluster, traffic, worker)
-    worker.process.wait_line(" standby_diverged ", 60, since=len(worker.process.lines))
-    worker.kill()
-    for name in "alone", "sum":
-        traffic.first_results(name, traffic.count + 10)
-    cluster.start_with(worker.binary, [worker])
-    settle(cluster, traffic, f"crash of {worker.name} after a divergence")
 
 
 def check_commands(cluster, version):
@@ -144,7 +125,7 @@ def check_restore(backup, traffic, counts):
         coordinator.flags += ["--state-wait", "1"]
         coordinator.start()
         cluster.workers.append(worker.start())
-        cluster.wait_running([f"site/{name}" for name in SAME | DIVERGING], timeout=60)
+        cluster.wait_running([f"site/{name}" for name in RULES], timeout=60)
         traffic.results.clear()
         traffic.send("in/x", {"seq": 0})
         for name in "alone", "sum", "neighbor":
@@ -161,7 +142,7 @@ def test_results_are_exact_through_an_upgrade_and_a_rollback(tmp_path, kind):
         cluster.wait_standbys("site", 90)
         feeds = {name: placement["feed_id"] for name, placement in cluster.placements_of("site").items()}
         assert feeds["alone"] is None and len(set(feeds.values())) == 3
-        with Traffic(cluster, OLD) as traffic:
+        with Traffic(cluster) as traffic:
             check_commands(cluster, NEW)
             for node in cluster.nodes():
                 if node is cluster.workers[-1]:

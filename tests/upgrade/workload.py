@@ -16,8 +16,8 @@ def timed(name, connector, operators, payload):
     return f'{source}{operators}.to({connector}, topic: "out/{name}", qos: 2, payload: {payload})'
 
 
-# The rules of each connector share a feed. Both versions compute the same results for these.
-SAME = {
+# The rules of each connector share a feed.
+RULES = {
     "alone": rule("alone", source="alone", sink="alone"),
     "sum": rule("sum"),
     "table": 'stream Rows = Row.from(mq, topic: "row/+")\nstream S = E.from(mq, topic: "in/x").lookup(Rows, id: seq % 3)'
@@ -26,48 +26,43 @@ SAME = {
     "dip": timed(
         "dip", "mq", ".where(seq % 16 < 12).window(8h).aggregate(n: count()).alarm(when: n < 6)", "[transition, n]"
     ),
-}
-# A standby of the other version diverges from this feed in every shift.
-DIVERGING = {
-    "neighbor": rule("neighbor", source="changed", sink="changed"),
+    "neighbor": rule("neighbor", source="second", sink="second"),
     "null_ids": timed(
         "null_ids",
-        "changed",
+        "second",
         ".partition_by(shift).distinct(id, keep: 1d).window(8h).aggregate(shift, n: count())",
         "[shift, n]",
     ),
 }
-# The result of each shift in the previous release and in this version. 0.5.0 drops the second input without an id.
-CHANGED_RESULTS = {"null_ids": (7, 8)}
 
 
 def write_site(folder, broker):
     folder.mkdir()
     params = {"url": f"mqtt://127.0.0.1:{broker.port}"}
-    connectors = [{"name": name, "connector_type": "mqtt", "params": params} for name in ("mq", "alone", "changed")]
+    connectors = [{"name": name, "connector_type": "mqtt", "params": params} for name in ("mq", "alone", "second")]
     (folder / "connectors.json").write_text(json.dumps({"connectors": connectors}))
-    for name, source in (SAME | DIVERGING).items():
+    for name, source in RULES.items():
         (folder / f"{name}.vpl").write_text(source + "\n")
 
 
 def oracle(count):
-    """Returns the results of the first `count` inputs, for the rules on which the versions agree."""
+    """Returns the results of the first `count` inputs."""
     shifts = range((count - 1) // 8)
     return {
         **{name: sums(range(count)) for name in ("alone", "sum", "neighbor")},
         "table": [seq * FACTORS[seq % 3] for seq in range(count)],
         "meter": [(8 * shift + 7) ** 2 - max(8 * shift - 1, 0) ** 2 for shift in shifts],
         "dip": [["raised", 4] if shift % 2 else ["cleared", 8] for shift in shifts[1:]],
+        "null_ids": [[shift, 8] for shift in shifts],
     }
 
 
 class Traffic(Site):
     """Publishes about 20 inputs per second. `count` is their number, and `extra` has further fields for them."""
 
-    def __init__(self, cluster, previous):
+    def __init__(self, cluster):
         super().__init__(cluster)
-        self.previous, self.count, self.extra = previous, 0, {}
-        self.pause = threading.Lock()  # Holding it suspends the inputs.
+        self.count, self.extra = 0, {}
         for number, factor in enumerate(FACTORS):  # The rows are not retained, so they exist only in the state.
             self.send(f"row/{number}", {"id": number, "factor": factor})
         self._stopped, self._thread = threading.Event(), threading.Thread(target=self._run)
@@ -78,9 +73,8 @@ class Traffic(Site):
         while not self._stopped.wait(0.05):
             shift, hour = divmod(self.count, 8)
             fields = {"shift": shift, "id": None if hour in HOURS_WITHOUT_ID else hour, **self.extra}
-            with self.pause:
-                self.send("in/x", {"seq": self.count, "ts": START_MS + self.count * HOUR_MS, **fields})
-                self.count += 1
+            self.send("in/x", {"seq": self.count, "ts": START_MS + self.count * HOUR_MS, **fields})
+            self.count += 1
 
     def stop(self):
         self._stopped.set()
@@ -91,17 +85,10 @@ class Traffic(Site):
         return self.results[name][:count]
 
     def verify(self):
-        """Compares all results so far. A changed rule has exactly one result per shift, which is that of either
-        version. For the next shift, it must be that of the version of the primary."""
+        """Compares all results so far."""
         self.first_results("neighbor", self.count + 1)
-        shift = self.count // 8 + 1
         for name, expected in oracle(self.count + 1).items():
             assert self.first_results(name, len(expected)) == expected, name
-        for name, (old, new) in CHANGED_RESULTS.items():
-            shifts, values = zip(*sorted(self.first_results(name, shift + 1)))
-            assert shifts == tuple(range(shift + 1)) and set(values) <= {old, new}, name
-            primary = self.cluster.worker(self.cluster.placements_of("site")[name]["worker_id"])
-            assert values[shift] == (old if primary.binary == self.previous else new), name
 
     def finish(self):
         self.stop()

@@ -6,7 +6,6 @@ import subprocess
 import pytest
 
 from tests.harness.cluster import binary
-from tests.harness.process import ROOT
 
 START = ["--start", "2026-03-28T22:00:00Z"]
 START_MS = 1774735200000
@@ -65,22 +64,11 @@ def test_an_invalid_line_is_forwarded_unchanged(simulate, operator):
     assert simulate(source, [b">in " + LATIN_LINE]) == ["out " + printed(LATIN_LINE)]
 
 
-def test_the_state_that_0_5_0_cannot_read_is_repaired(simulate):
-    program = ROOT / "tests/upgrade/unreadable.vpl"
-    messages = [message("in/b\xc3\xa4r", id=2, v=1), message("in/x", id=1, v=1)]
-    messages += [message("row/caf\xe9"), message("in/x", id=1, v=1)]
-    found = {}
-    for output in simulate(program.read_text(), messages, "--state", program.with_suffix(".checkpoint.json")):
-        topic, payload = output.split(" ", 1)
-        found.setdefault(topic, []).append(payload)
-    assert found == {
-        "named": ["none", "first", "none"],
-        "seen": ['[3,["ücaf?","übär","übär"]]'],
-        "keyed": ["2", "1", "2"],
-        "hot": ['[2,"cleared"]', '[1,"cleared"]'],
-        "batch": ["caf%E9", "bär", "bär"],
-        "influx": [printed(LATIN_LINE)],
-    }
+def test_an_invalid_topic_is_escaped_in_computed_strings_and_composite_keys(simulate):
+    source = """stream S = R.from(mq, topic: "in/+").partition_by([topic(1), id]).window(2)
+        .aggregate(sites: collect("ü" + topic(1))).to(mq, topic: "out", payload: sites)"""
+    messages = [message(topic, id=1) for topic in ("in/caf\xe9", "in/caf\xe8", "in/caf\xe9")]
+    assert simulate(source, messages, "--end", "drop") == ['out ["ücaf%E9","ücaf%E9"]']
 
 
 # ---- Values that are too deep ----

@@ -9,9 +9,6 @@ import pathlib
 import re
 import shutil
 import socket
-import tarfile
-
-import pytest
 
 from tests.harness.broker import Broker
 from tests.harness.cli import perun
@@ -84,9 +81,9 @@ def files_in(*folders):
 class Counts(contextlib.ExitStack):
     """Publishes inputs, and checks that every pipeline has counted all of them since its first start."""
 
-    def __init__(self, broker, names, sent=0):
+    def __init__(self, broker, names):
         super().__init__()
-        self.names, self.sent, self.latest, self.client = names, sent, {}, new_client("counts")
+        self.names, self.sent, self.latest, self.client = names, 0, {}, new_client("counts")
         self.client.on_message = lambda _c, _d, m: self.latest.update({m.topic: json.loads(m.payload)["n"]})
         self.client.connect(broker.host, broker.port)
         self.client.loop_start()
@@ -490,40 +487,3 @@ def test_a_backup_omits_the_secret_of_a_large_loop_or_names_the_rule(tmp_path):
             assert "the secrets of these programs (1): program g/varying\n" in report
         content = (tmp_path / "backup").read_bytes()
         assert b"tulip-fixed" not in content and b"tulip-{n}" in content
-
-
-@pytest.mark.parametrize("backup, has_disk", [("encrypted", True), ("plain", False)])
-def test_the_state_of_release_0_3_continues_without_its_passwords(tmp_path, backup, has_disk):
-    with tarfile.open(ROOT / "tests/upgrade/passwords.tar.xz") as archive:
-        archive.extractall(tmp_path)
-    spec = json.loads((tmp_path / "spec.json").read_text())
-    secrets, state = Secrets(old="tulip-4711-secret"), tmp_path / "perun-state"
-    assert len(secrets.find(files_in(tmp_path / "from-plain") | files_in(state))) > 2
-    if not has_disk:
-        shutil.rmtree(state)
-    cluster = Cluster(coordinators=1, workers=1, keep=tmp_path, coordinator_flags=["--state-wait", 1])
-    cluster.env = {"PERUN_SECRET_BROKER": f"mqtt://127.0.0.1:{cluster.broker.port}"}
-    with contextlib.ExitStack() as stack:
-        stack.callback(cluster.stop)
-        (tmp_path / f"from-{backup}").rename(cluster.coordinators[0].data_dir)
-        for node in cluster.nodes():
-            node.start()
-        cluster.wait_recovered()
-        if backup == "plain":
-            deploy(cluster, spec)
-        # Without a broker, the worker exports the state as it has loaded it.
-        must(cluster, "backup", "save", tmp_path / "early")
-        cluster.broker.start()
-        cluster.wait_running()
-        counts = stack.enter_context(Counts(cluster.broker, ["first", "second", "single"], sent=2))
-        counts.check()
-        must(cluster, "backup", "save", tmp_path / "late")
-        outputs = {name: (tmp_path / name).read_bytes() for name in ("early", "late")}
-        outputs |= {name: data for name, data in files_in(state).items() if not has_disk or ".history" not in name}
-        assert secrets.find(outputs) == {}
-
-        lose_workers(cluster)
-        restore(cluster, tmp_path / "early")
-        deploy(cluster, spec)
-        counts.sent = 2
-        counts.check()

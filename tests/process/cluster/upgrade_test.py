@@ -1,6 +1,5 @@
-"""Tests that this version continues from the files of every release. See tests/upgrade/README.md."""
+"""Tests that this version continues from the files of the supported releases. See tests/upgrade/README.md."""
 import collections
-import datetime
 import json
 import re
 import shutil
@@ -10,16 +9,14 @@ import pytest
 
 from tests.harness.cluster import Broker, binary
 from tests.harness.grown_site import GrownSite
-from tests.harness.process import ROOT, wait_until
+from tests.harness.process import ROOT
 from tests.harness.run_process import RunProcess
 from tests.upgrade import stopped_cluster
 from tests.upgrade.checkpoints import simulate
-from tests.upgrade.counters import update_increase
 from tests.upgrade.stopped_cluster import BROKER_PORT, Client, FixedCluster
 from tests.upgrade.stopped_cluster import contents, fixed_ports, refusal, unpack
 
-RELEASE_0_3 = ROOT / "tests/upgrade/0.3.0"
-RECENT = [ROOT / "tests/upgrade" / version for version in ("0.4.0", "0.4.1", "0.5.0", "0.5.1")]
+RELEASES = [ROOT / "tests/upgrade" / version for version in ("0.5.1",)]
 CHECKPOINTS = sorted(ROOT.glob("tests/upgrade/*/checkpoints/*.vpl"))
 # The aggregates, operators and window kinds that no release has yet. Empty this set when you add a release's fixtures.
 UNRELEASED = set()
@@ -51,57 +48,7 @@ def test_a_checkpoint_gives_the_results_of_an_uninterrupted_run(program):
     start, events = program.with_suffix(".evt").read_text().removeprefix("# ").split("\n", 1)
     found = simulate(program, events, start, "--state", program.with_suffix(".checkpoint.json"))
     expected = by_stream(program.with_suffix(".out").read_text().splitlines())
-    if RELEASE_0_3 in program.parents:
-        update_increase(expected, program.stem == "event_time")
-        # A lookup in rows with a time now waits for the watermark, so the same results come in time order.
-        expected["Derived"].sort(key=lambda output: output["timestamp"])
-    if program.parts[-3] == "0.4.1":
-        # That release skipped the first window of a key, with its 24 events, and raised the alarm a minute later.
-        for output in [output for output in expected["Few"] if output["n"] == 0]:
-            end = datetime.datetime.fromisoformat(output["since"]) - datetime.timedelta(minutes=1)
-            output.update(n=24, timestamp=f"{end:%FT%T}.000Z", since=f"{end:%FT%T}.000Z")
     assert by_stream(found) == expected
-
-
-def test_two_spellings_of_a_key_keep_an_active_alarm_or_else_the_newer_state():
-    program = ROOT / "tests/upgrade/quoted_keys.vpl"
-    events = [{"ts": 1_600_000_020 + s, "k": k, "v": v} for s, k, v in [(15, 7, 100), (16, 8, 20), (17, 9, 30)]]
-    done = subprocess.run(
-        [binary(), "simulate", program, "-", "--state", program.with_suffix(".checkpoint.json"), "--end", "flush"],
-        input="".join(f">in {json.dumps(event)}\n" for event in events),
-        capture_output=True,
-        text=True,
-        check=True,
-    )
-    found = {
-        name: [[*r.values()][2:] for r in results] for name, results in by_stream(done.stdout.splitlines()).items()
-    }
-    assert found == {
-        "Sum": [[7, 1 + 100], ["8", 2 + 5 + 6 + 20], ["9", 4 + 7 + 30]],
-        "Hot": [["8", "raised"], ["7", "cleared"], ["9", "raised"]],
-        "Latest": [[3, 1 + 6 + 7], [3, 100 + 6 + 7], [3, 100 + 20 + 7], [3, 100 + 20 + 30]],
-        "Keys": [[3, 3]],
-        "Sliding": [[3]],
-        "Before": [[7, 4], [100, 1], [20, 6], [30, 7]],
-    }
-    assert re.search(r"the state of 8 keys .*: Sum .*, Hot .*, Latest .*, Before ", done.stderr)
-
-
-def test_a_site_reports_the_keys_with_two_spellings_in_its_journals(tmp_path):
-    unpack(ROOT / "tests/upgrade/quoted_keys.tar.xz", tmp_path)
-
-    def causes():
-        conditions = site.api.get("conditions").json["conditions"]
-        return [condition["cause"] for condition in conditions if condition["type"] == "state_lost"]
-
-    with fixed_ports():
-        broker = Broker(tmp_path, BROKER_PORT).start()
-        try:
-            with RunProcess(tmp_path, "site") as site:
-                (cause,) = wait_until(causes, 60, "the condition state_lost")
-        finally:
-            broker.stop()
-    assert "with and without quotes" in cause and "site/count: Count (line 1)" in cause
 
 
 def test_the_checkpoints_cover_every_aggregate_operator_and_window_kind():
@@ -120,14 +67,15 @@ def test_the_checkpoints_cover_every_aggregate_operator_and_window_kind():
     assert {name for name, pattern in (patterns | SPELLINGS).items() if not re.search(pattern, programs)} == UNRELEASED
 
 
-def follow_steps(folder, error, programs):
-    """Runs the commands in the error that start with one of `programs`. The fixture has the backup of the first step."""
-    commands = re.findall(rf"^ +((?:{'|'.join(programs)}) .*)$", error, re.MULTILINE)
-    assert len(commands) == len(programs) and "perun backup save upgrade.backup" in error, error
-    # Only 0.4.1 restores a real backup of 0.3.0. The fixture's backup is newer, so this version can replace it here.
-    assert "With perun 0.4.1, restore" in error and "this version" not in error.split("Once all")[0], error
+def follow_guide(folder, section, programs, data_dir=None):
+    """Runs the commands of a section of the upgrade guide that start with one of `programs`. `data_dir` replaces the
+    directory of a separate coordinator."""
+    guide = (ROOT / "docs/operations/upgrade.md").read_text().split(f"\n## {section}\n")[1].split("\n#")[0]
+    commands = re.findall(rf"^ *((?:{'|'.join(programs)}) .*)$", guide, re.MULTILINE)
+    assert len(commands) == len(programs), guide
     for command in commands:
-        subprocess.run(re.sub("^perun", binary(), command).split(), cwd=folder, check=True, capture_output=True)
+        command = re.sub("^perun", binary(), command.replace("/var/lib/perun/coordinator", str(data_dir)))
+        subprocess.run(command.split(), cwd=folder, check=True, capture_output=True)
 
 
 def remove_format(data_dir):
@@ -136,28 +84,15 @@ def remove_format(data_dir):
     marker.write_text(re.sub(" used .*", " used", marker.read_text()))
 
 
-def test_a_cluster_continues_from_the_state_of_0_3_that_was_never_rewritten(tmp_path):
-    sessions = unpack(RELEASE_0_3 / "cluster.tar.xz", tmp_path)
-    scenario = json.loads((RELEASE_0_3 / "cluster.json").read_text())
-    with fixed_ports(), FixedCluster(tmp_path) as cluster:
-        # The unpacked directory is a copy, which only a single coordinator accepts.
-        del cluster.coordinators[1:], cluster.peer_urls[1:]
-        for worker in cluster.workers:
-            worker.home = cluster.coordinators[0]
-        stopped_cluster.restore_shared_subscriptions(scenario["shared_subscriptions"])
-        stopped_cluster.check_continues(cluster, scenario, sessions)
-
-
 def test_a_site_of_an_older_format_continues_from_its_backup_and_its_worker(tmp_path):
-    unpack(RECENT[-1] / "site.tar.xz", tmp_path)
+    unpack(RELEASES[-1] / "site.tar.xz", tmp_path)
     (tmp_path / "site.backup").rename(tmp_path / "upgrade.backup")
-    (tmp_path / "passphrase").rename(tmp_path / "FILE")
-    shutil.rmtree(tmp_path / "site/.perun/cluster")  # A grown site prints the steps of a cluster.
+    shutil.rmtree(tmp_path / "site/.perun/cluster")  # The section is for a site that has not grown.
     remove_format(tmp_path / "site/.perun/coordinator")
-    scenario, before = json.loads((RECENT[-1] / "site.json").read_text()), contents(tmp_path / "site")
+    scenario, before = json.loads((RELEASES[-1] / "site.json").read_text()), contents(tmp_path / "site")
     error = refusal(tmp_path, "run", "site", "--port", 0)
-    assert "Start the site with the previous version" in error and contents(tmp_path / "site") == before
-    follow_steps(tmp_path, error, ["mv", "perun backup restore"])
+    assert "older version" in error and "upgrade.md" in error and contents(tmp_path / "site") == before
+    follow_guide(tmp_path, "Upgrade a site", ["mv", "perun backup restore"])
     with fixed_ports():
         broker = Broker(tmp_path, BROKER_PORT).start()
         try:
@@ -173,11 +108,10 @@ def test_a_site_of_an_older_format_continues_from_its_backup_and_its_worker(tmp_
             broker.stop()
 
 
-@pytest.mark.parametrize("release", RECENT, ids=lambda path: path.name)
-def test_a_cluster_of_a_recent_release_continues_from_its_backup_and_its_workers(tmp_path, release):
+@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
+def test_a_cluster_of_a_release_continues_from_its_backup_and_its_workers(tmp_path, release):
     sessions = unpack(release / "cluster.tar.xz", tmp_path)
     (tmp_path / "cluster.backup").rename(tmp_path / "upgrade.backup")
-    (tmp_path / "passphrase").rename(tmp_path / "FILE")
     scenario = json.loads((release / "cluster.json").read_text())
     assert list(tmp_path.glob("w*/*.queue/*"))
     with fixed_ports(), FixedCluster(tmp_path) as cluster:
@@ -187,13 +121,14 @@ def test_a_cluster_of_a_recent_release_continues_from_its_backup_and_its_workers
             error = refusal(tmp_path, *coordinator.argv()[1:])
             recovery = refusal(tmp_path, "coordinator", "recover", "--data-dir", coordinator.data_dir)
             assert "older version" in error and "older version" in recovery and contents(coordinator.data_dir) == before
-            follow_steps(tmp_path, error, ["mv", "perun backup restore"] if coordinator.id == 1 else ["mv"])
+            programs = ["mv", "perun backup restore"] if coordinator.id == 1 else ["mv"]
+            follow_guide(tmp_path, "Upgrade a cluster", programs, coordinator.data_dir)
         stopped_cluster.restore_shared_subscriptions(scenario["shared_subscriptions"])
         stopped_cluster.check_continues(cluster, scenario, sessions)
 
 
-@pytest.mark.parametrize("release", RECENT, ids=lambda path: path.name)
-def test_a_site_of_a_recent_release_continues_and_accepts_its_join_file(tmp_path, release):
+@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
+def test_a_site_of_a_release_continues_and_accepts_its_join_file(tmp_path, release):
     unpack(release / "site.tar.xz", tmp_path)
     scenario = json.loads((release / "site.json").read_text())
     with fixed_ports(), GrownSite(tmp_path) as site:

@@ -51,7 +51,7 @@ def stopped_broker(site):
 
 
 def change_session(site, emulator, add, remove=None):
-    """Changes the pipeline's session without subscription identifiers, as release 0.3.0 would have left it."""
+    """Changes the pipeline's session without subscription identifiers."""
     done = threading.Semaphore(0)
     client = new_client(next(name for name, _ in emulator.connects if "-probe" not in name), clean=False)
     client.on_subscribe = client.on_unsubscribe = lambda *_: done.release()

@@ -478,7 +478,7 @@ TEST(an_edited_file_is_tested_against_the_held_readings)
     EXPECT("a:cleared@420 ", SEND, 420, "d/a", HOT);
     EXPECT_EDIT("", 430, KEYED ".alarm(when: t > 80)");
     EXPECT("", WAIT, 440);
-    /* An alarm without held parts has the layout of release 0.3.0. */
+    /* The previous alarm has no column for held parts. */
     EXPECT_EDIT("", 450, LIMITED("when: t > T.max"));
     EXPECT("", WAIT, 460);
     EXPECT("b:cleared@470 ", SEND, 470, "d/b", HOT);

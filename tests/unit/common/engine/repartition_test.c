@@ -237,6 +237,43 @@ TEST(the_ids_of_a_partition_move_with_it_whatever_their_spelling)
     program_free(program);
 }
 
+static void send_to(struct pipeline *pipeline, const char *payload)
+{
+    struct pipeline_result result;
+    pipeline_input(pipeline, 0, TEXT("in"), bytes_of(payload, strlen(payload)), 100000, &result);
+    pipeline_batch_end(pipeline);
+}
+
+TEST(merging_two_spellings_of_a_key_keeps_an_active_alarm_or_else_the_last_imported_state)
+{
+    struct program *program =
+        compile(SOURCE("") "stream Hot = In.partition_by(k).alarm(when: v > 0, for: 5s)\n"
+                           "stream Sum = In.partition_by(k).aggregate(sum: sum(v)).where(sum == 102)\n");
+    for (uint32_t active = 0; active < 2; active++) {
+        struct replicas all = {.program = program};
+        OWNED(text_builder) streams = {0};
+        /* Both replicas accept every key. */
+        open_all(&all, 1);
+        all.items[1] = all.items[0];
+        open_all(&all, 1);
+        all.count = 2;
+        send_to(all.items[0], "{\"k\":7,\"v\":1}");
+        send_to(all.items[1], "{\"k\":\"7\",\"v\":2}");
+        pipeline_advance(all.items[active], 110000);
+        CHECK_INT(rescale(&all, 1), 0);
+        CHECK_INT(pipeline_take_collisions(all.items[0], &streams), 2);
+        CHECK_STR(text_builder_cstr(&streams), "Hot (line 3), Sum (line 4)");
+        pipeline_advance(all.items[0], 120000);
+        CHECK_INT(all.outputs, 1); /* The pending alarm would have been raised by now. */
+        send_to(all.items[0], "{\"k\":7,\"v\":100}");
+        CHECK_INT(all.outputs, 2); /* The sum is 102. */
+        send_to(all.items[0], "{\"k\":7,\"v\":-1}");
+        CHECK_INT(all.outputs, 3); /* The alarm is cleared. */
+        close_all(&all);
+    }
+    program_free(program);
+}
+
 TEST(paused_silence_timers_keep_their_remaining_duration_across_a_rescale)
 {
     struct program *program = compile(SOURCE("") "stream T = In.partition_by(k).debounce(10s)");

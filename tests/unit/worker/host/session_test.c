@@ -3,7 +3,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "common/catalog/session_list.h"
 #include "tests/unit/test.h"
 #include "tests/unit/worker/rig/rig.h"
 
@@ -215,40 +214,6 @@ TEST(version_subscribes_only_after_its_sessions_are_recorded)
         CHECK_INT(count(&scene, "x", 1), 1);
     }
     scene_close(&scene);
-}
-TEST(backlog_of_a_program_that_release_0_3_stored_as_a_record_is_drained)
-{
-    struct scene scene;
-    struct broker other = {0};
-    struct text_builder list = {0};
-    const char *source = OF_MQ FROM("Y", "sink", "b", "");
-    char port[8], other_port[8];
-    scene_open(&scene, NULL, "x");
-    broker_start(&other);
-    scene.start.sink = &other;
-    CHECK(run(&scene, source) && host_stop(scene.rig.host, "p1", 1, false) && rig_until_state(&scene.rig, RUN_STOPPED));
-    CHECK(peer_publish(&scene.in, "in/a/1", "{}"));
-    (void)snprintf(port, sizeof port, "%u", scene.broker.port);
-    (void)snprintf(other_port, sizeof other_port, "%u", other.port);
-    struct named_text params[] = {{"host", "127.0.0.1"}, {"port", port}};
-    struct named_text other_params[] = {params[0], {"port", other_port}};
-    struct connector_def connectors[] = {{"mq", "mqtt", params, 2}, {"sink", "mqtt", other_params, 2}};
-    text_append(&list, session_list_first(scene.rig.sessions).layout);
-    struct json_writer w = json_writer_of(&list);
-    json_begin_object(&w);
-    json_field_array(&w, "connectors");
-    for (size_t i = 0; i < ARRAY_COUNT(connectors); i++) session_record_put_connector(&w, &connectors[i]);
-    json_end_array(&w);
-    json_field_cstr(&w, "source", source);
-    json_end_object(&w);
-    text_append_char(&list, '\n');
-    free(scene.rig.sessions);
-    scene.rig.sessions = text_builder_take(&list);
-    scene.start.has_run = true;
-    CHECK(run(&scene, FROM("Y", "sink", "b", "") FROM("X", "sink", "in/a/+", "")));
-    CHECK_INT(count(&scene, "x", 1), 1);
-    scene_close(&scene);
-    broker_destroy(&other);
 }
 #define TIMED ", time: ts, allowed_lateness: 1s"
 #define TIMED_X FROM("X", "mq", "in/a/+", TIMED)

@@ -8,7 +8,7 @@
 struct scenario {
     const char *stale;
     enum { STALE_FIRST, WANTED_FIRST, MERGED } copies;
-    bool has_stale_id; /* False for a session of release 0.3.0. */
+    bool has_stale_id; /* False if the stale filter has no subscription identifier. */
     bool has_equal_payloads;
     bool has_reason_codes;
     bool is_lagging; /* An UNSUBACK overtakes the queued messages. */
