@@ -25,9 +25,9 @@ struct coordinator_options {
 extern const struct option coordinator_option_table[];
 extern const size_t coordinator_option_count;
 
-/* Returns false if a version with another format wrote the data directory. It then prints an error, with the upgrade
- * steps for a cluster or for the site of `perun run`. Changes nothing. */
-MUST_CHECK bool coordinator_check_data_dir(const char *data_dir, bool is_lone_site);
+/* Returns false if a version with another format wrote the data directory. It then prints an error with the fix.
+ * Changes nothing. */
+MUST_CHECK bool coordinator_check_data_dir(const char *data_dir);
 /* True if the directory has pipeline states from a restored backup that may still be needed. */
 bool coordinator_has_restored_state(const char *data_dir);
 /* Returns the node id that the data directory has, or 0 if it is unused. The coordinator may be running. */

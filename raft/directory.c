@@ -27,8 +27,8 @@
 
 /* ---- Data directory ---- */
 
-/* The marker file contains one line, "perun raft node <id> <new|used> <CONTROL_FORMAT> <checksum>". Up to 0.3.0,
- * it had no format and no checksum. It is replaced atomically by rename. */
+/* The marker file contains one line, "perun raft node <id> <new|used> <CONTROL_FORMAT> <checksum>". A marker
+ * without the last two fields has format 0. The file is replaced atomically by rename. */
 #define MARKER_PREFIX "perun raft node "
 #define MARKER_BYTES_MAX 80
 #define LOG "raft"
@@ -379,8 +379,8 @@ int directory_check(struct directory *d, bool has_others, struct text_builder *w
 
 /* ---- The directory of a stopped node ---- */
 
-/* Like check_format, but accepts the older log of a single node if no entry follows its snapshot. Release 0.3.0, whose
- * marker has no format, does not end its log that way. */
+/* Like check_format, but accepts the older log of a single node if no entry follows its snapshot. A log of format 0 is
+ * always refused. */
 static int check_readable(const struct directory *d, struct text_builder *why)
 {
     OWNED(copies) c = {0};

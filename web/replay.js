@@ -139,7 +139,7 @@ export function mountReplay(root, alarm) {
     render($('#replayed', root), report ? transitionList(report.transitions) : html``);
     $('#zoom', root).hidden = !report?.events;
     if (!report) return;
-    const { silences = [] } = report, // A coordinator of version 0.4.0 reports none.
+    const { silences } = report,
       markers = report.transitions.map(t => ({ time: Date.parse(t.time), kind: t.transition === 'raised' ? 'raise' : 'clear' }));
     plots = groupSeries(report.series).map(group => {
       const area = $('#plots', root).appendChild(Object.assign(document.createElement('div'), { className: 'chart' }));

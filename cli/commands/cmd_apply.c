@@ -125,7 +125,7 @@ static int connector_exit_code(struct client *client, const struct spec_item *it
     return exit_code;
 }
 
-/* Version 0.4.0 rejects discard_backlog for a connector or a single rule, so it is sent only after a refusal. Returns
+/* For a connector or a single rule, discard_backlog is sent only after a refusal that asks for it. Returns
  * true if the request must be repeated with *sent. */
 static bool add_discard(struct client *client, const struct client_response *response, struct confirmations *sent)
 {

@@ -145,8 +145,7 @@ bool run_claim(struct site *site)
     const char *state_dir = text_builder_cstr(&site->state_dir);
     OWNED(text_builder) data_dir = {0};
     text_append_format(&data_dir, "%s/coordinator", state_dir);
-    if (!coordinator_check_data_dir(text_builder_cstr(&data_dir), site->machine.identity.peers.count == 0))
-        return false;
+    if (!coordinator_check_data_dir(text_builder_cstr(&data_dir))) return false;
     bool exists = access(state_dir, F_OK) == 0;
     if (exists ? !lock_state_dir(state_dir) || !check_ports(site)
                : !check_ports(site) || !create_state_dir(state_dir) || !lock_state_dir(state_dir))

@@ -7,5 +7,5 @@
 #define CONTROL_FORMAT 10u
 #define VERSION_MISMATCH_ADVICE "Run the same version on all coordinators and workers. See docs/operations/upgrade.md"
 
-const char *version_text(void); /* For example "0.3.0". */
+const char *version_text(void); /* In the form "MAJOR.MINOR.PATCH". */
 const char *version_commit(void); /* The short Git hash, or "unknown". */

@@ -178,8 +178,7 @@ static void put_masked_connector(struct json_writer *w, const struct json *conne
     json_end_object(w);
 }
 
-static void put_masked_description(struct json_writer *w, const struct json *description,
-                                   void (*mask_source)(struct text_builder *out, struct text source))
+static void put_masked_description(struct json_writer *w, const struct json *description)
 {
     json_begin_object(w);
     for (const struct json *field = json_first(description); field != NULL; field = json_next(field)) {
@@ -187,10 +186,6 @@ static void put_masked_description(struct json_writer *w, const struct json *des
             json_field_array(w, "connectors");
             for (const struct json *at = json_first(field); at != NULL; at = json_next(at)) put_masked_connector(w, at);
             json_end_array(w);
-        } else if (strcmp(json_key(field), "source") == 0) {
-            OWNED(text_builder) source = {0};
-            mask_source(&source, text_of(json_text_or(description, "source", "")));
-            json_field_text(w, "source", text_builder_view(&source));
         } else {
             json_field_value(w, json_key(field), field);
         }
@@ -198,8 +193,7 @@ static void put_masked_description(struct json_writer *w, const struct json *des
     json_end_object(w);
 }
 
-void session_list_append_masked(struct text_builder *out, const char *list,
-                                void (*mask_source)(struct text_builder *out, struct text source))
+void session_list_append_masked(struct text_builder *out, const char *list)
 {
     struct session_record record;
     for (struct text rest = text_of(list); session_list_next(&rest, &record);) {
@@ -207,7 +201,7 @@ void session_list_append_masked(struct text_builder *out, const char *list,
         struct json_writer w = json_writer_of(&masked);
         struct json *description;
         if (json_parse_bounded(&description, record.description, LIMIT_JSON_NODES_BATCH_MAX, NULL) == 0) {
-            put_masked_description(&w, description, mask_source);
+            put_masked_description(&w, description);
             json_free(description);
         }
         record.description = text_builder_view(&masked);

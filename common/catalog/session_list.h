@@ -51,7 +51,5 @@ void session_record_put_connector(struct json_writer *w, const struct connector_
  * of `connectors`. A worker that reads such a record connects to no other address, and uses no other secret. */
 bool session_record_uses_only(const char *line, const struct connector_def *connectors, uint32_t count);
 
-/* Appends the list with CONNECTOR_DUMMY in place of each secret. `mask_source` masks a description that is a program
- * (worker/runtime/sessions/release_0_3_sessions.c). */
-void session_list_append_masked(struct text_builder *out, const char *list,
-                                void (*mask_source)(struct text_builder *out, struct text source));
+/* Appends the list with CONNECTOR_DUMMY in place of each secret. */
+void session_list_append_masked(struct text_builder *out, const char *list);

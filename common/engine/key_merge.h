@@ -1,5 +1,4 @@
-/* Resolves cells whose keys differ only in their spelling, such as 7 and "7". They were two keys in release 0.3, and
- * they can come from two replicas. */
+/* Resolves cells whose keys differ only in their spelling, such as 7 and "7". They can come from two replicas. */
 #pragma once
 
 #include "common/engine/streams.h"

@@ -8,7 +8,7 @@ struct output_traits {
     uint16_t key_hash; /* Outputs with the same nonzero hash must be delivered in order. */
     uint8_t format; /* The codec that encoded the payload, or 0 for JSON and plain values. */
     uint8_t has_computed_topic : 1; /* The topic contains event data. */
-    /* The rules that key_hash follows. 0 in outputs that 0.3.0 has converted, and 1 in those that it has queued. */
+    /* The rules that key_hash follows. The engine sets OUTPUT_HASH_VERSION. Do not reuse lower numbers. */
     uint8_t hash_version : 2;
 };
 #define OUTPUT_HASH_VERSION 2u

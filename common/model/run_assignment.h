@@ -141,9 +141,6 @@ struct run_feed {
     /* The ids of the members whose state and inputs the feed keeps. The list can change within an epoch. */
     const char *const *members;
     uint32_t members_count;
-    /* Set only by release 0.3, which turned running pipelines into carriers. The broker session may still have
-     * exactly-once outputs of that pipeline. */
-    bool publishes_exactly_once;
 };
 
 struct run_assignment {

@@ -93,7 +93,6 @@ static const struct wire_fields reshard_fields = WIRE_FIELDS(run_reshard, reshar
 static const struct wire_field feed_rows[] = {
     {.key = "id", WIRE_NAME, AT(run_feed, id), WIRE_REQUIRED},
     {.key = "members", WIRE_STRINGS, ENTRIES(run_feed, members), .max = 2 * LIMIT_PIPELINES_PER_GROUP_MAX},
-    {.key = "exactly_once", WIRE_BOOL, AT(run_feed, publishes_exactly_once)},
 };
 static const struct wire_fields feed_fields = WIRE_FIELDS(run_feed, feed_rows);
 

@@ -50,7 +50,7 @@ struct api {
     uint32_t streams_count; /* Number of requests with is_stream set. */
     struct {
         struct text_builder own_conditions; /* See backend.shared_conditions. */
-        char keys_digest[API_KEY_HASH_BYTES]; /* Empty if the coordinator sends none, like release 0.4.0. */
+        char keys_digest[API_KEY_HASH_BYTES]; /* Empty until the coordinator has sent one. */
         uint64_t received_ms; /* Monotonic time. */
     } peers[LIMIT_RAFT_NODES_MAX + 1]; /* From the gossip of the other coordinators, by node id. */
     struct plan_stats reconciled; /* Result of the latest planner run. */

@@ -212,8 +212,7 @@ static struct run_feed feed_of(const struct instance *instance, struct arena *ar
     const struct sharing *sharing = &instance->sharing;
     if (!instance_is_carrier(instance)) return (struct run_feed){.id = sharing->feed_id};
     const char **members = arena_alloc(arena, (instance->group->instances.count + 1) * sizeof *members);
-    struct run_feed feed = {
-        .id = sharing->feed_id, .members = members, .publishes_exactly_once = sharing->publishes_exactly_once};
+    struct run_feed feed = {.id = sharing->feed_id, .members = members};
     const struct instance *member;
     for (uint32_t at = 0; (member = sharing_next_pipeline(instance, &at)) != NULL;)
         if (sharing_is_listed(member)) members[feed.members_count++] = member->pipeline_id;

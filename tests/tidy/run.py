@@ -210,7 +210,6 @@ RUNTIME_INTERFACE = {
     "worker/runtime/runner.h",
     "worker/runtime/state/alarms.h",
     "worker/runtime/state/copy_program.h",
-    "worker/runtime/state/release_0_3.h",
     "worker/runtime/state/reshard.h",
     "worker/runtime/state/snapshot.h",
 }

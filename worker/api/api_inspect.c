@@ -46,6 +46,7 @@ static void on_inputs(void *arg, struct text records)
 
 void worker_api_pipeline_inputs(struct call *call)
 {
+    /* `name` is ignored. Other versions with the same CONTROL_FORMAT can send it. */
     if (!check_fields(call, "reader since_ms until_ms is_only_injected is_probe after_epoch after_index stop_epoch "
                             "stop_index wants_state feed_id name history_ms takeovers wants_takeovers"))
         return;

@@ -73,8 +73,7 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
     to->reshard = copy_reshard(arena, from->reshard);
     to->history = run_history_copy(from->history, arena);
     to->state_disk = copy_cstr(arena, from->state_disk);
-    to->feed = (struct run_feed){.id = copy_cstr(arena, from->feed.id),
-                                 .publishes_exactly_once = from->feed.publishes_exactly_once};
+    to->feed = (struct run_feed){.id = copy_cstr(arena, from->feed.id)};
     to->sessions = copy_cstr(arena, from->sessions);
     to->brokers = copy_cstr(arena, from->brokers);
     to->output_readers = copy_cstr(arena, from->output_readers);

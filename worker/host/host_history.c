@@ -98,7 +98,6 @@ static int find_primary(const struct host *host, struct history_query *query, ui
     const struct pipeline_slot *feed = slot == NULL || slot->carrier_id == NULL ? slot : slot_carrier(slot);
     if (feed == NULL || slot_is_stopped(slot)) return ERR_NOT_FOUND;
     query->feed_id = feed->pipeline_id;
-    query->name = slot->name;
     query->is_primary = true;
     *age_ms = feed->history.age_ms;
     return 0;
@@ -111,7 +110,6 @@ static int open_history(struct host *host, const char *pipeline_id, const struct
     struct history_query query = {
         .feed_id = json_text_or(request, "feed_id", NULL),
         .pipeline_id = pipeline_id,
-        .name = json_text_or(request, "name", ""),
         .since_ms = json_u64_or(request, "since_ms", 0),
         .until_ms = json_u64_or(request, "until_ms", now_ms),
         .after = {json_u64_or(request, "after_epoch", 0), json_u64_or(request, "after_index", 0)},

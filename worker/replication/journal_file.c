@@ -30,7 +30,7 @@
 struct preamble {
     uint64_t magic, format;
     char boot[BOOT_BYTES]; /* Empty if the boot id is unknown. */
-    uint64_t synced_bytes; /* The blocks up to this offset have reached the disk. 0 in release 0.3.0. */
+    uint64_t synced_bytes; /* The blocks up to this offset have reached the disk. */
 };
 struct block_head {
     uint32_t length;

@@ -184,8 +184,7 @@ struct runner {
     bool is_retired; /* The runner only describes a retired version, whose sessions may already be deleted. */
     bool is_load_balanced; /* Replicas use a shared subscription, so gaps in sequence numbers are expected. */
     bool keeps_client_ids; /* See host_options. */
-    bool is_carrier, is_member; /* See struct run_feed, which also describes the next field. */
-    bool publishes_exactly_once;
+    bool is_carrier, is_member; /* See struct run_feed. */
     bool prints_terminal_streams;
     struct channel **channels;
     uint32_t channels_count;

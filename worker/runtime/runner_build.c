@@ -485,7 +485,6 @@ static int join_shared_feed(const struct build_context *build)
         text_append_cstr(build->why, "the sources of a shared feed must fit into one broker session");
         return ERR_UNSUPPORTED;
     }
-    source->has_exactly_once_sink |= runner->publishes_exactly_once;
     for (uint32_t i = 0; runner->is_member && i < runner->channels_count; i++) {
         struct channel *channel = runner->channels[i];
         bool has_outputs = channel->is_sink || (i == source->first && has_publishing_source(runner));
@@ -627,7 +626,6 @@ static void make_identity(struct runner *runner, const struct runner_spec *from)
     runner->keeps_client_ids = from->keeps_client_ids;
     runner->is_carrier = run_is_carrier(spec);
     runner->is_member = run_is_member(spec);
-    runner->publishes_exactly_once = spec->feed.publishes_exactly_once;
     runner->is_load_balanced = spec->replicas > 1 && spec->partition_key == NULL && spec->shard == NULL;
     text_append_format(&label, "%s%s%.*s", spec->group, spec->group[0] == '\0' ? "" : "/",
                        TEXT_ARGS(run_shown_name(spec->name)));

@@ -11,7 +11,8 @@
 
 #define SERIAL_BYTES sizeof(uint64_t)
 
-void distinct_count_insert(struct pool *pool, struct holistic batch, struct text value)
+/* Adds a value from key_normalize() to a batch. */
+static void distinct_insert(struct pool *pool, struct holistic batch, struct text value)
 {
     struct sorted_position at = sorted_list_seek(&batch.values[DISTINCT_BY_VALUE], value.length, value);
     if (sorted_list_matches(&batch.values[DISTINCT_BY_VALUE], at, value.length, value)) return;
@@ -28,7 +29,7 @@ static void distinct_add(struct pool *pool, struct holistic batch, struct work *
         void *out = bytes_buffer_reserve(memory, KEY_NORMALIZED_BYTES_MAX(length));
         value = key_normalize((struct key){.data = (const char *)memory->data, .length = length}, out);
     }
-    distinct_count_insert(pool, batch, value);
+    distinct_insert(pool, batch, value);
 }
 static struct text next_value(struct holistic batch, struct sorted_position *at)
 {
@@ -39,13 +40,13 @@ static struct text next_value(struct holistic batch, struct sorted_position *at)
 static void distinct_merge(struct pool *pool, struct holistic batch, struct holistic other)
 {
     struct sorted_position at = {0};
-    for (uint64_t i = 0; i < other.words[DISTINCT_COUNT]; i++)
-        distinct_count_insert(pool, batch, next_value(other, &at));
+    for (uint64_t i = 0; i < other.words[DISTINCT_COUNT]; i++) distinct_insert(pool, batch, next_value(other, &at));
     batch.words[DISTINCT_SERIAL] = other.words[DISTINCT_SERIAL];
 }
 
-void distinct_count_refresh(struct pool *pool, struct holistic total, struct bytes_buffer *scratch, struct text value,
-                            uint64_t pane_serial)
+/* Assigns a value from key_normalize() to a pane, unless a newer pane has it. */
+static void distinct_refresh(struct pool *pool, struct holistic total, struct bytes_buffer *scratch, struct text value,
+                             uint64_t pane_serial)
 {
     uint64_t serial = htobe64(pane_serial);
     size_t length = value.length + SERIAL_BYTES;
@@ -75,7 +76,7 @@ static void distinct_enter(struct pool *pool, struct holistic total, struct work
     struct sorted_position at = {0};
     pane.words[DISTINCT_SERIAL] = serial != 0 ? serial : ++total.words[DISTINCT_SERIAL];
     for (; pane.words[DISTINCT_COUNT] > 0; pane.words[DISTINCT_COUNT]--)
-        distinct_count_refresh(pool, total, &work->encode_buffer, next_value(pane, &at), pane.words[DISTINCT_SERIAL]);
+        distinct_refresh(pool, total, &work->encode_buffer, next_value(pane, &at), pane.words[DISTINCT_SERIAL]);
     retained_clear(pool, &pane.values[DISTINCT_BY_VALUE]);
 }
 /* Removes the values whose newest pane is `pane`. They are the first entries of each length. */

@@ -30,8 +30,3 @@ struct value distinct_count_result(struct holistic state);
 
 enum { DISTINCT_BY_VALUE, DISTINCT_BY_PANE }; /* Indexes into holistic.values. */
 enum { DISTINCT_COUNT, DISTINCT_SERIAL }; /* Indexes into holistic.words. */
-/* Adds a value from key_normalize() to a batch. */
-void distinct_count_insert(struct pool *pool, struct holistic batch, struct text value);
-/* Assigns a value from key_normalize() to a pane, unless a newer pane has it. */
-void distinct_count_refresh(struct pool *pool, struct holistic total, struct bytes_buffer *scratch, struct text value,
-                            uint64_t pane_serial);

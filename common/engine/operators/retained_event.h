@@ -19,7 +19,7 @@ enum retained_event {
      * - true means that the fields are at the top level of the payload.
      * - A string is the JSON text to parse instead of the payload.
      * - An array is like true, and its only element is event.point. If that line is not UTF-8, the elements are null
-     *   and the line in hexadecimal. Release 0.5.0 then reads only the fields. */
+     *   and the line in hexadecimal. */
     RETAINED_EVENT_SOURCE,
     RETAINED_EVENT_LOOKUPS, /* The event's lookup results, and its key from the upstream stream. */
     RETAINED_EVENT_VALUES
@@ -27,8 +27,6 @@ enum retained_event {
 
 /* Copies the event and the current topic and metadata into `values`, using the stage's pool. */
 void retained_event_set(struct pipeline *p, struct stage *stage, struct retained *values, const struct event *event);
-/* Sets RETAINED_EVENT_SOURCE to a copy of `point`, which can contain any bytes. */
-void retained_event_set_point(struct pipeline *p, struct stage *stage, struct retained *values, struct text point);
 /* Reconstructs the event, which borrows from `values` and the work arena. Returns false if the memory budget is
  * exhausted or the data is invalid. */
 MUST_CHECK bool retained_event_get(struct pipeline *p, const struct retained *values, struct event *event);

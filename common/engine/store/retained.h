@@ -143,14 +143,12 @@ void retained_write(const struct retained *retained, struct bytes_buffer *out);
 /* Deserializes a retained value and advances *in past it. Returns false if the data is malformed. */
 MUST_CHECK bool retained_read(struct pool *pool, struct retained *retained, struct bytes *in);
 /* Returns true if the retained value is a valid VPL value. This check is needed after retained_read(), which also
- * accepts the internal data of operators. In strings that a rule computed, it overwrites each byte that is not valid
- * UTF-8 with `?`. */
+ * accepts the internal data of operators. */
 bool retained_is_value(const struct retained *retained);
 bool retained_are_values(const struct retained *values, uint32_t count);
 void value_write(struct work *work, struct value v, struct bytes_buffer *out);
 /* Deserializes a value written by value_write(). Strings borrow from *in. Returns false if the data is malformed or the
  * memory budget is exhausted. */
 MUST_CHECK bool value_read(struct work *work, struct bytes *in, struct value *out);
-/* Validates a value written by value_write() and advances *in past it. Returns false if the data is malformed.
- * It repairs strings as retained_is_value() does, so the data must be writable. */
+/* Validates a value written by value_write() and advances *in past it. Returns false if the data is malformed. */
 MUST_CHECK bool value_skip(struct bytes *in);

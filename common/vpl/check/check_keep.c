@@ -1,7 +1,6 @@
 /* Checks the `keep` of .distinct and .lookup.
  *
- * Release 0.4.1 accepted any `keep` in a lookup, as a key column. All errors here are therefore E130, with which a
- * stored program still runs, without expiry. */
+ * All errors here are E130, with which a stored program still runs, without expiry. */
 #include "common/vpl/check/check.h"
 
 /* ---- The argument ---- */

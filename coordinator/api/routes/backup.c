@@ -54,7 +54,7 @@ static void hide_sessions(char **list)
 {
     OWNED(text_builder) masked = {0};
     if (*list == NULL) return;
-    session_list_append_masked(&masked, *list, vpl_append_masked);
+    session_list_append_masked(&masked, *list);
     mem_replace(list, text_builder_cstr(&masked));
 }
 

@@ -26,7 +26,6 @@ struct shard {
     const char **workers; /* The ids of the reachable workers. The primary is first. */
     uint32_t workers_count;
     uint32_t listed; /* The number of workers whose takeovers have been requested. */
-    bool *accepts_takeovers; /* For each worker. Release 0.4.0 refuses the fields of a query that concern them. */
     struct bytes_buffer takeovers; /* An array of struct history_position, with one for each epoch. */
     uint32_t probed, chosen; /* The number of workers that were probed, and the best of them. */
     struct history_position chosen_start, primary_start;
@@ -201,7 +200,7 @@ static void on_listed(struct shard *shard, const struct http_response *response)
     struct history_position position;
     struct bytes body = bytes_of(response->body.data, response->body.length);
     bool is_listed = response->error == 0 && response->status == 200 && history_record_read(&body, &first) == 0;
-    shard->accepts_takeovers[shard->listed++] = is_listed;
+    shard->listed++;
     while (is_listed && bytes_take(&first.payload, &position, sizeof position)) add_takeover(shard, position);
 }
 
@@ -269,13 +268,14 @@ static void write_query(struct json_writer *w, const struct shard *shard, uint32
     json_field_bool(w, "is_only_injected", history->is_hashed && shard != history->shards);
     json_field_bool(w, "wants_state", history->wants_state);
     json_field_bool(w, "is_probe", is_probing(shard));
-    if (is_listing(shard)) json_field_bool(w, "wants_takeovers", true);
-    if (shard->accepts_takeovers[worker]) write_takeovers(w, bytes_buffer_view(&shard->takeovers));
+    if (is_listing(shard))
+        json_field_bool(w, "wants_takeovers", true);
+    else
+        write_takeovers(w, bytes_buffer_view(&shard->takeovers));
     json_field_u64(w, "after_epoch", shard->after.epoch);
     json_field_u64(w, "after_index", shard->after.index);
     if (worker == 0) return;
     json_field_cstr(w, "feed_id", shard->feed_id);
-    json_field_cstr(w, "name", shard->name);
     json_field_u64(w, "history_ms", shard->history_ms);
     /* The primary is read wherever possible, because a failed worker's last inputs may have been redelivered. */
     if (!history_is_before(shard->primary_start, HISTORY_NOWHERE)) return;
@@ -336,7 +336,6 @@ static void add_workers(struct input_history *history, struct shard *shard, cons
 {
     const struct map *all = &backend_control(history->req->backend)->workers;
     shard->workers = arena_alloc(&history->arena, all->count * sizeof *shard->workers);
-    shard->accepts_takeovers = arena_zalloc(&history->arena, all->count * sizeof *shard->accepts_takeovers);
     shard->workers[shard->workers_count++] = arena_text(&history->arena, text_of(primary->id)).data;
     MAP_EACH (entry, all) {
         const struct worker *worker = entry->value;

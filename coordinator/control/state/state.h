@@ -58,8 +58,8 @@ struct unreachable_connector { /* Records that a pipeline could not reach a conn
     uint64_t at_ms;
 };
 
-/* The cause of the loss of a worker that has shut down gracefully. Version 0.4.0 rejects a new value, but accepts this
- * one, which is the only cause that leaves the `why` of the history event empty. */
+/* The cause of the loss of a worker that has shut down gracefully. It is the only cause that leaves
+ * the `why` of the history event empty. */
 #define WORKER_REASON_STOPPED WORKER_REASON_DRAIN
 
 struct worker {
@@ -260,7 +260,6 @@ struct sharing {
     /* ---- Of a carrier ---- */
     struct program_copy *program; /* The generated program. It takes the place of a pipeline in the group's spec. */
     uint64_t members_hash; /* Identifies the listed members. */
-    bool publishes_exactly_once; /* See struct run_feed. */
 };
 
 /* One replica or shard of one pipeline, or the carrier of a shared feed. */
@@ -378,7 +377,7 @@ struct group {
     struct spec *spec; /* Spec of the active version. */
     struct text_list *connectors; /* Names of the cluster connectors used by each pipeline of `spec`. */
     uint32_t version; /* The active version. */
-    uint32_t last_version; /* Highest version so far. It exceeds `version` only after a rollback by release 0.3. */
+    uint32_t last_version; /* Highest version so far. */
     struct {
         struct group_version *items;
         uint32_t count;

@@ -33,7 +33,7 @@ static struct batch_member member_of(struct batcher *batcher, const struct outbo
 {
     struct batch_member member = {.position = item->position, .kind = (uint8_t)kind_of(item), .is_ordered = true};
     uint64_t hash = item->traits.key_hash;
-    bool has_key = hash != 0 && item->traits.hash_version > 0;
+    bool has_key = hash != 0;
     if (batcher->parallel == 1 || (!has_key && !batcher->allows_any_order)) return member;
     member.is_ordered = hash != 0 || item->traits.has_computed_topic;
     if (hash == 0)

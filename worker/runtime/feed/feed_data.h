@@ -39,8 +39,6 @@ struct member {
     bool has_imported; /* An INPUT_STATE record has replaced its initial state. */
     bool has_missed_updates; /* See MEMBER_MISSED_UPDATES. */
 
-    bool lacks_state; /* Set only while a state of release 0.3 is read. See release_0_3.h. */
-
     /* These are used only by the primary. */
     bool is_listed; /* See run_feed.members. */
     bool has_commits; /* deferred_release has run one of its actions. */

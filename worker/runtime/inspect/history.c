@@ -33,7 +33,7 @@ struct sources { /* What one version of a program reads. */
     const struct sources *next;
     uint64_t program_hash;
     bool is_carrier;
-    /* The program is an unshared version of the reader's pipeline. In release 0.3, it could precede a carrier. */
+    /* The program is an unshared version of the reader's pipeline. */
     bool is_own;
     uint32_t fed_channel; /* The source of a member, or PROGRAM_NONE. */
     uint32_t count;
@@ -92,8 +92,7 @@ static const struct sources *describe(struct history_reader *r, const struct run
     *sources = (struct sources){.next = r->known,
                                 .program_hash = hash,
                                 .is_carrier = runner->is_carrier,
-                                .is_own = !runner->is_carrier && (strcmp(runner->name, r->query.name) == 0 ||
-                                                                  strcmp(r->query.feed_id, r->query.pipeline_id) == 0),
+                                .is_own = !runner->is_carrier && strcmp(r->query.feed_id, r->query.pipeline_id) == 0,
                                 .fed_channel = runner->is_member ? runner_source(runner)->index : PROGRAM_NONE,
                                 .count = count};
     for (uint32_t i = 0; i < count; i++)
@@ -694,7 +693,6 @@ struct history_reader *history_reader_new(const struct history_query *query, str
         .query = *query, .environment = environment, .main = {.index = UINT64_MAX, .member = NO_MEMBER}};
     r->query.feed_id = arena_text(&r->arena, text_of(query->feed_id)).data;
     r->query.pipeline_id = arena_text(&r->arena, text_of(query->pipeline_id)).data;
-    r->query.name = arena_text(&r->arena, text_of(query->name)).data;
     copy_takeovers(r);
     (void)history_directory(&r->directory, environment.state_dir, query->feed_id);
     return r;

@@ -8,7 +8,7 @@
 
 struct history_query { /* The reader copies the strings and the array. */
     const char *feed_id; /* Names the files. It is the id of the carrier for a member of a shared feed. */
-    const char *pipeline_id, *name;
+    const char *pipeline_id;
     uint64_t since_ms, until_ms;
     struct history_position after; /* The records up to here were read elsewhere. Zero at first. */
     struct history_position stop; /* Ends the stream like a gap, because the rest is read elsewhere. */

@@ -108,10 +108,8 @@ TEST(full_list_keeps_its_first_record_and_reports_the_eviction)
 TEST(masking_keeps_what_identifies_a_session)
 {
     OWNED(text_builder) masked = {0};
-    session_list_append_masked(&masked,
-                               "0a\n-0b{\"connectors\":[{\"name\":\"mq\",\"type\":\"mqtt\",\"params\":"
-                               "{\"host\":\"h\",\"password\":\"hunter2\"}}],\"inputs\":[]}\n",
-                               text_append);
+    session_list_append_masked(&masked, "0a\n-0b{\"connectors\":[{\"name\":\"mq\",\"type\":\"mqtt\",\"params\":"
+                                        "{\"host\":\"h\",\"password\":\"hunter2\"}}],\"inputs\":[]}\n");
     CHECK_STR(text_builder_cstr(&masked), "0a\n-0b{\"connectors\":[{\"name\":\"mq\",\"type\":\"mqtt\",\"params\":"
                                           "{\"host\":\"h\",\"password\":\"xxx\"}}],\"inputs\":[]}\n");
 }
