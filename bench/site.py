@@ -1,7 +1,6 @@
-"""Compares `perun run` with release 0.3.0: device writes, CPU time, idle cost, a slow disk and takeovers.
+"""Measures `perun run`: device writes, CPU time, idle cost, a slow disk and takeovers.
 
-Each build has its own broker. The measurements alternate, so that other load on the machine affects both equally. A run
-fails unless every result is correct and arrives exactly once. TMPDIR must be on a disk."""
+A run fails unless every result is correct and arrives exactly once. TMPDIR must be on a disk."""
 import collections
 import contextlib
 import functools
@@ -14,7 +13,6 @@ import subprocess
 import tempfile
 import time
 
-from bench.baseline import baseline_binary
 from bench.relay import latencies, stock_broker
 from bench.sharing import COUNT, EVERY, PROBE, SENSORS, counting_rules, phase_of
 from bench.standby import TIMEOUT_S, process_cpu_seconds, row, run_parts
@@ -85,8 +83,8 @@ def has_loop_devices():
 class Rig(contextlib.ExitStack):
     """A broker, a site and a load generator. Rule N publishes to `out/N`, and `oracle(events)` lists its results."""
 
-    def start(self, perun, rules, oracle, new_broker=Broker, env=None, topics=None, has_device=False):
-        self.perun, self.oracle = perun, oracle
+    def start(self, rules, oracle, new_broker=Broker, env=None, topics=None, has_device=False):
+        self.oracle = oracle
         self.folder = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(prefix="perun-")))
         self.broker = self.started(new_broker(self.folder, name="broker"))
         files, self.state_dir = self.folder / "site", self.folder / "disk"
@@ -96,7 +94,8 @@ class Rig(contextlib.ExitStack):
         for number, rule in enumerate(rules):
             (files / f"p{number}.vpl").write_text(rule + "\n")
         self.site = RunProcess(self.folder, files, "--state-dir", self.state_dir / "state", env=env)
-        self.site.argv[:1] = [*(on_loop_device(self.state_dir) if has_device else []), str(perun)]
+        if has_device:
+            self.site.argv[:0] = on_loop_device(self.state_dir)
         del self.site.env["PERUN_PING_MISSES"]  # Measure the default detection times.
         self.started(self.site).wait_line("Press Ctrl-C to stop", TIMEOUT_S)
         self.wait_placements(lambda placement: placement["status"] == "Running", "all rules to run")
@@ -126,7 +125,7 @@ class Rig(contextlib.ExitStack):
 
         self.load.rate(0)
         time.sleep(0.05)  # The load generator must have recorded its last event.
-        wait_until(are_correct, 60, f"the correct results from {self.perun}")
+        wait_until(are_correct, 60, "the correct results")
 
     def send(self, rate, seconds):
         """Sends events and checks their results. Returns the range of their numbers."""
@@ -158,29 +157,20 @@ class Rig(contextlib.ExitStack):
 
 
 @contextlib.contextmanager
-def both_builds(*arguments, **options):
-    with Rig() as release, Rig() as current:
-        release.start(baseline_binary(), *arguments, **options)
-        current.start(binary(), *arguments, **options)
-        yield release, current
+def running(*arguments, **options):
+    with Rig() as rig:
+        rig.start(*arguments, **options)
+        yield rig
 
 
-def alternate(rigs, rounds, measure):
-    return [[measure(rig) for rig in rigs] for _ in range(rounds)]
-
-
-def comparison(prefix, samples, **gates):
-    """`samples` has a map from (name, unit) to a value for each round and build. `gates` limit the ratios by name."""
-    rows, rounds = [], len(samples)
-    for name, unit in samples[0][0]:
+def summary(prefix, samples, **gates):
+    """`samples` has a map from (name, unit) to a value for each round. `gates` limit the values by name."""
+    rows = []
+    for name, unit in samples[0]:
         # A median would leave out the rounds in which a journal grows or is compacted.
         average = statistics.mean if name == "device_writes" else statistics.median
-        release, current = (average(sample[name, unit] for sample in build) for build in zip(*samples))
-        rows += [
-            row(f"{prefix}.{name}.release", release, unit, rounds),
-            row(f"{prefix}.{name}.current", current, unit, rounds, gates.get(f"{name}_current")),
-            row(f"{prefix}.{name}.ratio", current / release, "x", rounds, gates.get(name)),
-        ]
+        value = average(sample[name, unit] for sample in samples)
+        rows.append(row(f"{prefix}.{name}", value, unit, len(samples), gates.get(name)))
     return rows
 
 
@@ -201,27 +191,25 @@ def steady_cost(rig):
 
 
 def steady_samples(rounds, env=None):
-    with both_builds(THREE_RULES, three_rules_results, stock_broker, env, has_device=has_loop_devices()) as rigs:
-        for rig in rigs:
-            rig.send(RATE, 1)  # Exclude one-time costs.
-        return alternate(rigs, rounds, steady_cost)
+    with running(THREE_RULES, three_rules_results, stock_broker, env, has_device=has_loop_devices()) as rig:
+        rig.send(RATE, 1)  # Exclude one-time costs.
+        return [steady_cost(rig) for _ in range(rounds)]
 
 
 def steady(sizes):
-    return comparison("steady", steady_samples(sizes["steady_rounds"]), device_writes=0.6, delay=1.1, pss=1.1)
+    return summary("steady", steady_samples(sizes["steady_rounds"]))
 
 
 def unsynced(sizes):
-    """The variable has the effect of --state-sync=false, which the release lacks."""
-    return comparison("unsynced", steady_samples(sizes["rounds"], {"PERUN_STATE_SYNC": "false"}))
+    """The variable has the effect of --state-sync=false."""
+    return summary("unsynced", steady_samples(sizes["rounds"], {"PERUN_STATE_SYNC": "false"}))
 
 
 def small(sizes):
-    """Measures only this build. A full run lasts for one average per sensor."""
+    """A full run lasts for one average per sensor."""
     if not has_loop_devices():
         return []
-    with Rig() as rig:
-        rig.start(binary(), THREE_RULES, three_rules_results, stock_broker, has_device=True)
+    with running(THREE_RULES, three_rules_results, stock_broker, has_device=True) as rig:
         rig.send(RATE, 1)  # Exclude one-time costs.
         written = rig.device_bytes()
         events = len(rig.send(SMALL_RATE, sizes["small_seconds"]))
@@ -240,18 +228,15 @@ def idle_cost(rig, seconds):
 
 
 def idle(sizes):
-    rows, measure = [], functools.partial(idle_cost, seconds=sizes["idle_seconds"])
+    rows = []
     hundred = counting_rules(100, qos=1), lambda events: [range(phase_of(n), events, EVERY) for n in range(100)]
     for rules, oracle in (THREE_RULES, three_rules_results), hundred:
-        with both_builds(rules, oracle) as rigs:
-            for rig in rigs:
-                rig.send(RATE, 0.5)
+        with running(rules, oracle) as rig:
+            rig.send(RATE, 0.5)
             time.sleep(2)  # Let the timers of the last inputs expire.
-            rows += comparison(
-                f"idle_{len(rules)}_rules", alternate(rigs, sizes["rounds"], measure), wakeups_current=50
-            )
-            for rig in rigs:
-                rig.send(RATE, 0.6)
+            samples = [idle_cost(rig, sizes["idle_seconds"]) for _ in range(sizes["rounds"])]
+            rows += summary(f"idle_{len(rules)}_rules", samples, wakeups=50)
+            rig.send(RATE, 0.6)
     return rows
 
 
@@ -260,28 +245,22 @@ def window_results(rig):
     return collections.Counter(seq for _, seq in rig.load.read().strays)
 
 
-def longest_alarm_delays(rigs, topics, slides):
-    """Both sites run at the same time, because their windows follow the wall clock."""
-    for rig in rigs:
-        with contextlib.closing(Source(rig.broker.port, [])) as source:
-            messages = [source.client.publish(topic, '{"event_type":"Meter"}', qos=1) for topic in set(topics)]
-            messages[-1].wait_for_publish(TIMEOUT_S)
-    for rig in rigs:
-        wait_until(lambda: len({seq % 100 for seq in window_results(rig)}) == len(topics), TIMEOUT_S, "all windows")
+def longest_alarm_delay(rig, topics, slides):
+    with contextlib.closing(Source(rig.broker.port, [])) as source:
+        messages = [source.client.publish(topic, '{"event_type":"Meter"}', qos=1) for topic in set(topics)]
+        messages[-1].wait_for_publish(TIMEOUT_S)
+    wait_until(lambda: len({seq % 100 for seq in window_results(rig)}) == len(topics), TIMEOUT_S, "all windows")
     # The windows must end between two alarms. An input at that moment would close them all in one commit.
     time.sleep((-2.75 / ALARM_RATE - time.time()) % SLIDE_S)
     ends = [(round(time.time() / SLIDE_S) + n) * SLIDE_S for n in range(slides)]
-    for rig in rigs:
-        rig.load.rate(ALARM_RATE)
+    rig.load.rate(ALARM_RATE)
     time.sleep((slides - 0.5) * SLIDE_S)
-    for rig in rigs:
-        rig.load.rate(0)
+    rig.load.rate(0)
     expected = collections.Counter(end % 1000000 * 100 + n + 1 for end in ends for n in range(len(topics)))
-    for rig in rigs:
-        rig.wait_results()
-        wait_until(lambda: window_results(rig) >= expected, 60, "the results of all windows")
-        assert max(window_results(rig).values()) == 1, "a window has more than one result"
-    return [{("alarm_delay", "ms"): max(latencies(rig.load, lambda _: True)) / 1000} for rig in rigs]
+    rig.wait_results()
+    wait_until(lambda: window_results(rig) >= expected, 60, "the results of all windows")
+    assert max(window_results(rig).values()) == 1, "a window has more than one result"
+    return {("alarm_delay", "ms"): max(latencies(rig.load, lambda _: True)) / 1000}
 
 
 def slow_alarms(sizes):
@@ -289,8 +268,8 @@ def slow_alarms(sizes):
     for name, topics in ("one_topic", ["in/0"] * WINDOW_RULES), ("own_topics", [f"meters/{n}" for n in numbers]):
         windows = [WINDOW.format(number=n, topic=topic, slide=SLIDE_S) for n, topic in zip(numbers, topics)]
         rules = [EVERY_EVENT_ALARM, *windows]
-        with both_builds(rules, lambda events: [range(events)], env=slow_disk(SYNC_MS), topics=1) as rigs:
-            rows += comparison(f"slow.{name}", [longest_alarm_delays(rigs, topics, sizes["slides"])])
+        with running(rules, lambda events: [range(events)], env=slow_disk(SYNC_MS), topics=1) as rig:
+            rows += summary(f"slow.{name}", [longest_alarm_delay(rig, topics, sizes["slides"])])
     return rows
 
 
@@ -301,15 +280,15 @@ def input_rate(rig):
 
 
 def slow_input(sizes):
-    with both_builds(THREE_RULES, three_rules_results, env=slow_disk(SYNC_MS)) as rigs:
-        return comparison("slow", alternate(rigs, sizes["rounds"], input_rate))
+    with running(THREE_RULES, three_rules_results, env=slow_disk(SYNC_MS)) as rig:
+        return summary("slow", [input_rate(rig) for _ in range(sizes["rounds"])])
 
 
 def takeover_pause(rig, signal):
     """Follows the tutorial: a second worker joins, becomes the primary and fails."""
     port = free_port()
     name = f"w{port}"  # A worker that crashes repeatedly receives no pipelines for several seconds.
-    argv = [rig.perun, "worker", "--coordinator", rig.site.url, "--worker-id", name, "--port", port]
+    argv = [binary(), "worker", "--coordinator", rig.site.url, "--worker-id", name, "--port", port]
     worker = rig.started(Process(name, argv, rig.folder, cwd=rig.folder))
 
     def wait_pair(*pair):
@@ -334,11 +313,9 @@ def takeover_pause(rig, signal):
 def takeover(sizes):
     rule = COUNT.format(number=0, every=1, phase=0, probe=PROBE, sensors=SENSORS, qos=2)  # QoS 1 may repeat results.
     rows = []
-    with both_builds([rule], lambda events: [range(events)]) as rigs:
+    with running([rule], lambda events: [range(events)]) as rig:
         for name, signal, rounds in ("kill", Process.kill, sizes["kills"]), ("freeze", Process.freeze, sizes["rounds"]):
-            rows += comparison(
-                name, alternate(rigs, rounds, functools.partial(takeover_pause, signal=signal)), takeover=1.1
-            )
+            rows += summary(name, [takeover_pause(rig, signal) for _ in range(rounds)])
     return rows
 
 

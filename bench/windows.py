@@ -9,7 +9,6 @@ import re
 import subprocess
 import time
 
-from bench.baseline import baseline_binary
 from bench.flink import peer
 from tests.harness.cluster import binary
 
@@ -22,12 +21,9 @@ HEAD = 'connector Mq = mqtt(host: "localhost")\n'
 SOURCE = 'Reading.from(Mq, topic: "in", time: ts)'
 AGGREGATE = ".aggregate(a: avg(temperature), m: max(temperature), n: count())"
 
-# The limits, in ns per event, apply to a CPU on which release 0.3.0 takes RELEASE_FILTER_NS for FILTER. Each run
-# measures that release again and scales the limits up on a slower CPU.
-FILTER = 'stream S = Reading.from(Mq, topic: "in").where(temperature > 50.0).emit(id, temperature)'
-FILTER_NS, RELEASE_FILTER_NS = 120, 141
-# Maps each name to (program, limit in ns per event).
+# Maps each name to (program, limit in ns per event). The limits apply to an idle core of an AMD EPYC (Zen 4).
 WORKLOADS = {
+    "filter": ('stream S = Reading.from(Mq, topic: "in").where(temperature > 50.0).emit(id, temperature)', 120),
     "filter_timed": (f"stream S = {SOURCE}.where(temperature > 50.0).emit(id, temperature)", None),
     "tumbling": (f"stream S = {SOURCE}.partition_by(device).window(10s){AGGREGATE}", 200),
     "sliding": (f"stream S = {SOURCE}.partition_by(device).window(60s, sliding: 1s){AGGREGATE}", 400),
@@ -93,13 +89,13 @@ def peak_rss_bytes(pid):
     return int(match[1]) * 1024 if match else 0
 
 
-def time_slices(program, events, first, count, simulate=SIMULATE):
+def time_slices(program, events, first, count):
     """Runs a program once. Returns the ns for each slice after the `first` events, and the peak memory in bytes.
 
     Progress is read from the file offset, which the child shares with this process. The times are wall-clock times,
     because the child's CPU time is updated only once per tick."""
     (OUT / "windows.vpl").write_text(HEAD + program + "\n")
-    command = [*simulate, "-q", OUT / "windows.vpl", "-"]
+    command = [*SIMULATE, "-q", OUT / "windows.vpl", "-"]
     offsets, times, size, memory = [0], [time.monotonic_ns()], events.stat().st_size, 0
     with open(events, "rb", buffering=0) as file:
         child = subprocess.Popen(command, stdin=file, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
@@ -123,14 +119,14 @@ def time_slices(program, events, first, count, simulate=SIMULATE):
 
 
 def measure(jobs, first, count, rounds):
-    """Runs the jobs in alternation. `jobs` maps a name to (program, events file, optional simulate command).
+    """Runs the jobs in alternation. `jobs` maps a name to (program, events file).
 
     In each job's result, `best` is the ns per event using the fastest time of each slice, `p50` is the ns per event of
     the median round, and `bytes` is the peak memory."""
     runs = {name: [] for name in jobs}
     for _ in range(rounds):
-        for name, (program, events, *simulate) in jobs.items():
-            runs[name].append(time_slices(program, events, first, count, *simulate))
+        for name, (program, events) in jobs.items():
+            runs[name].append(time_slices(program, events, first, count))
     events = count - first - SLICE
     return {
         name: {
@@ -174,17 +170,12 @@ def run(quick):
     # The first `few` events are a warm-up. In a full run, they fill the longest window.
     few, many = (100_000, 600_000) if quick else (700_000, 3_000_000)
     short, long = write_events(few), write_events(many)
-    workloads = {"filter": (FILTER, FILTER_NS), **WORKLOADS}
-    jobs = {
-        "release": (FILTER, long, (baseline_binary(), *SIMULATE[1:])),
-        **{name: (program, long) for name, (program, _) in workloads.items()},
-    }
+    jobs = {name: (program, long) for name, (program, _) in WORKLOADS.items()}
     ours = measure(jobs, few, many, 3 if quick else 15)
-    slowdown = max(1, ours["release"]["best"] / RELEASE_FILTER_NS)
-    rows = [row("filter.release_ns_per_event", ours["release"]["best"], "ns", ours["release"]["n"])]
-    for name, (_, gate) in workloads.items():
+    rows = []
+    for name, (_, gate) in WORKLOADS.items():
         rows += [
-            row(f"{name}.ns_per_event", ours[name]["best"], "ns", ours[name]["n"], gate and round(gate * slowdown)),
+            row(f"{name}.ns_per_event", ours[name]["best"], "ns", ours[name]["n"], gate),
             row(f"{name}.ns_per_event_p50", ours[name]["p50"], "ns", ours[name]["n"]),
         ]
         flink_ns = flink(name, short, long, many - few)
