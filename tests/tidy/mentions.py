@@ -28,7 +28,7 @@ def check(root, names, library_headers, find):
     known = trailing_parts(names) | set(library_headers)
     for name in names:
         prose = PROSE.get(name.rpartition(".")[2])
-        if prose is None or name == "CHANGELOG.md":  # It names the files of earlier releases.
+        if prose is None:
             continue
         text = (root / name).read_text()
         for part in prose.finditer(text):
