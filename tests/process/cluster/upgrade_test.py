@@ -16,7 +16,7 @@ from tests.upgrade.checkpoints import simulate
 from tests.upgrade.stopped_cluster import BROKER_PORT, Client, FixedCluster
 from tests.upgrade.stopped_cluster import contents, fixed_ports, refusal, unpack
 
-RELEASES = [ROOT / "tests/upgrade" / version for version in ("0.5.1",)]
+RELEASES = [ROOT / "tests/upgrade" / version for version in ("0.5.1", "0.6.0")]
 CHECKPOINTS = sorted(ROOT.glob("tests/upgrade/*/checkpoints/*.vpl"))
 # The aggregates, operators and window kinds that no release has yet. Empty this set when you add a release's fixtures.
 UNRELEASED = set()
