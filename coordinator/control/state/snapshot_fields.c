@@ -281,7 +281,8 @@ static const struct fields *condition_fields(void)
     U64_FIELD(sessions_lost), U64_FIELD(sessions_lost_epoch), TEXT_FIELD(brokers), U64_FIELD(brokers_epoch)
 #define SHARING_FIELDS \
     TEXT_FIELD(sharing.feed_id), BOOL_FIELD(sharing.has_started), U64_FIELD(sharing.incarnation), \
-        TEXT_FIELD(sharing.prepared_worker), U64_FIELD(sharing.prepared_epoch), U64_FIELD(sharing.members_hash)
+        TEXT_FIELD(sharing.prepared_worker), U64_FIELD(sharing.prepared_epoch), U64_FIELD(sharing.members_hash), \
+        BOOL_FIELD(sharing.publishes_exactly_once)
 
 #define QUARANTINE_FIELDS \
     NAMED_FIELD("quarantine_reason", FIELD_TEXT, quarantine.reason), \

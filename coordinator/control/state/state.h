@@ -260,6 +260,7 @@ struct sharing {
     /* ---- Of a carrier ---- */
     struct program_copy *program; /* The generated program. It takes the place of a pipeline in the group's spec. */
     uint64_t members_hash; /* Identifies the listed members. */
+    bool publishes_exactly_once; /* Unused. A stored snapshot can have it set, and the state hash must include it. */
 };
 
 /* One replica or shard of one pipeline, or the carrier of a shared feed. */

@@ -229,6 +229,20 @@ TEST(corrupt_snapshots_are_rejected_without_changing_the_state)
     world_free(&w);
 }
 
+/* Other versions with the same format hash this flag, so dropping it would be reported as state_diverged. */
+TEST(unused_flag_of_a_feed_stays_in_the_snapshot)
+{
+    struct world w;
+    OWNED(bytes_buffer) snapshot = {0};
+    struct text field = TEXT("\"sharing.publishes_exactly_once\":true");
+    setup_sample_state(&w);
+    MAP_EACH (entry, &w.control->instances) ((struct instance *)entry->value)->sharing.publishes_exactly_once = true;
+    CHECK(restart(&w));
+    control_snapshot(w.control, &snapshot);
+    CHECK(memmem(snapshot.data, snapshot.length, field.data, field.length) != NULL);
+    world_free(&w);
+}
+
 /* Restores `body` with a valid trailer and checksum appended, so that only its content can cause an error. */
 static int restore_text(struct world *w, const char *body)
 {
