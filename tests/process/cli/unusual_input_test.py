@@ -71,6 +71,24 @@ def test_an_invalid_topic_is_escaped_in_computed_strings_and_composite_keys(simu
     assert simulate(source, messages, "--end", "drop") == ['out ["ücaf%E9","ücaf%E9"]']
 
 
+# ---- The memory limit of an evaluation ----
+
+
+def test_an_injected_event_is_stored_after_earlier_streams_have_used_all_temporary_memory(simulate):
+    """The chained streams fill the arena with ever shorter strings. `.print` passes the event on after a fault."""
+    source = """fn fill(s):
+    var joined = ""
+    for i in 0..10000: joined := s + s
+    return 0
+stream S0 = R.from(mq, topic: "in")
+"""
+    for n, field in enumerate(["long"] * 5 + ["medium", "short"]):
+        source += f"stream S{n + 1} = S{n}.print(fill({field}))\n"
+    source += 'stream Delayed = S7.delay(1s).to(mq, topic: "out", payload: id)'
+    event = b'R { id: 7, long: "%s", medium: "%s", short: "x" }' % (b"x" * 30000, b"x" * 100)
+    assert simulate(source, [event]) == ["out 7"]
+
+
 # ---- Values that are too deep ----
 
 
