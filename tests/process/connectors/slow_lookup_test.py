@@ -51,6 +51,7 @@ def test_timeouts_name_the_lookup(site, delay):
     wait_until(are_reported, 60, "doctor to name the lookups", every=0.5)
     cluster.workers[0].process.wait_line(f"broker.test:{cluster.broker.port}: {TIMED_OUT}")
     stranded.process.wait_line(TIMED_OUT)
+    assert TIMED_OUT in cluster.api().post("connectors/named/sample", {"seconds": 1}).json["error"]
     delay.write_text("1")
     errors = run_cli(cluster, "get", "workers", "--server", "http://c1.test:9100", "--timeout", "0.1").stderr
     assert TIMED_OUT in errors and "--tls" not in errors
@@ -63,6 +64,21 @@ def test_an_edit_can_add_a_broker_while_lookups_take_5_s(site, delay):
     site.put("a", rule("a", sink="named"), "wait=0").require_success()
     site.publish()
     site.check("a")
+
+
+def test_paho_loads_a_table_while_lookups_take_5_s(site, delay):
+    site.cluster.add_mqtt_connector("named", host="broker.test", client="paho")
+    site.client.publish("limit/1", '{"tank": 1, "high": 9}', 1, True).wait_for_publish()
+    delay.write_text("5")
+    source = """stream Limits = Limit.from(named, topic: "limit/+")
+        stream S = E.from(mq, topic: "level").lookup(Limits, tank).to(mq, topic: "out/a", payload: Limits.high ?? 0)"""
+    site.put_group({"a": source}, "wait=0").require_success()
+
+    def look_up():
+        site.client.publish("level", '{"tank": 1}', 1)
+        return site.results["a"]
+
+    assert wait_until(look_up, 90, "a result", every=0.5)[0] == 9
 
 
 def test_an_isolated_worker_detects_a_takeover_despite_a_slow_lookup(site, delay):

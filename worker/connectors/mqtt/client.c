@@ -749,6 +749,10 @@ static void client_connect(struct connection *connection)
     c->phase = CLIENT_CONNECTING;
     client_open_link(c);
 }
+static bool client_is_resolving(struct connection *connection)
+{
+    return net_stream_is_resolving(client_of(connection)->link);
+}
 /* RabbitMQ cannot be identified at this point, so eviction applies to every broker that refused MQTT 5, unless a probe
  * has found QoS 2, which RabbitMQ lacks. Moquette loses the messages that it sends to the evicting connection. */
 bool client_evict(struct mqtt_client *c)
@@ -1123,6 +1127,7 @@ const struct connection_class mqtt_native_class = {
     .metrics = &mqtt_metrics,
     .open = client_open,
     .connect = client_connect,
+    .is_resolving = client_is_resolving,
     .disconnect = client_disconnect,
     .check_liveness = client_check_liveness,
     .close = client_close,

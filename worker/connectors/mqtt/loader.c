@@ -10,8 +10,10 @@
  *
  * Loads with the same client id share the connection. A load that joins after the SUBSCRIBE restarts it, so the others
  * receive their messages again. */
+#include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
+#include "common/base/url.h"
 #include "worker/connectors/mqtt/options.h"
 #include "worker/connectors/mqtt/shared_ops.h"
 
@@ -167,14 +169,24 @@ static void report_pause(struct mqtt_loader *loader)
     }
 }
 
+static const char *timeout_reason(const struct mqtt_loader *loader, const char *if_connected)
+{
+    const struct connection_class *class = loader->connection->class;
+    if (loader->phase != LOADER_CONNECTING) return if_connected;
+    if (class->is_resolving == NULL) return "the broker or a name server did not respond in time";
+    return class->is_resolving(loader->connection) ? URL_LOOKUP_TIMEOUT : "the broker did not respond in time";
+}
+
 static void check_progress(struct mqtt_loader *loader)
 {
     bool is_subscribed = loader->phase == LOADER_SUBSCRIBED;
     bool may_pause =
         loader->phase == LOADER_CONFIRMING || (loader->phase == LOADER_SUBSCRIBING && loader->is_background);
     uint32_t stalled_ms = STALLED_MS + (may_pause ? LOAD_PAUSE_MS_MAX : 0);
+    if (loader->phase == LOADER_CONNECTING)
+        stalled_ms = LIMIT_CONNECT_TIMEOUT_MS + loader->connection->class->connect_delay_ms;
     if (loader->live_ms > 0 && loader->total_ms > loader->live_ms)
-        end(loader, is_subscribed ? NULL : "the broker did not respond in time");
+        end(loader, is_subscribed ? NULL : timeout_reason(loader, "the broker did not respond in time"));
     else if (loader->live_ms == UINT32_MAX && is_subscribed)
         (void)uv_timer_stop(&loader->timer); /* Nothing can time out any more. */
     else if (loader->live_ms > 0 && is_subscribed)
@@ -182,7 +194,7 @@ static void check_progress(struct mqtt_loader *loader)
     else if (loader->stats.messages_dropped > 0)
         end(loader, "the client dropped retained messages");
     else if (!is_subscribed && loader->silent_ms > stalled_ms)
-        end(loader, "the broker sent neither a retained message nor a response for 5 s");
+        end(loader, timeout_reason(loader, "the broker sent neither a retained message nor a response for 5 s"));
     else if (is_subscribed && loader->silent_ms > LOAD_PAUSE_MS_MAX)
         subscribe(loader, LOADER_CONFIRMING);
     else if ((is_subscribed && loader->silent_ms > QUIET_MS) || loader->total_ms > FIRST_BATCH_MS_MAX)
