@@ -313,7 +313,7 @@ static void on_timeout(uv_timer_t *timer)
     struct server *server = container_of(timer, struct server, timer);
     OWNED(text_builder) error = {0};
     (void)server->class->probe->address(&server->params, &error);
-    text_append_cstr(&error, ": no response");
+    text_append_cstr(&error, ": no response; check the server, the network and DNS");
     on_probe_result(server, error.data);
 }
 

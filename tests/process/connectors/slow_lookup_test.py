@@ -92,3 +92,11 @@ def test_an_isolated_worker_detects_a_takeover_despite_a_slow_lookup(site, delay
     successor = new_client(f"perun-{pipeline_id}", clean=False)
     successor.connect(cluster.broker.host, cluster.broker.port)
     wait_until(lambda: b"another worker may own" in worker.api.get(pipeline_id).body, what="the worker to wait")
+
+
+@pytest.mark.parametrize("kind, address", [("nats", "servers"), ("kafka", "brokers")])
+def test_advice_includes_dns_if_a_library_hides_the_lookup(site, delay, kind, address):
+    site.cluster.add_connector("log", kind, {address: "log.test:1", "timeout_ms": "200"})
+    delay.write_text("1")
+    site.put_group({"a": 'stream S = E.from(log, topic: "in").to(mq, topic: "out/a")'}, "wait=0").require_success()
+    site.cluster.workers[0].process.wait_line(" DNS", 60)

@@ -59,7 +59,7 @@ static bool fail(const struct kafka *kafka, rd_kafka_resp_err_t error, const cha
     enum connection_end end = fix != NULL ? CONNECTION_REFUSED : CONNECTION_BUSY;
     if (is_unreachable(error)) {
         end = CONNECTION_UNREACHABLE;
-        fix = "check the brokers, their advertised.listeners, and whether they require tls or a username";
+        fix = "check the brokers, their advertised.listeners, DNS, and whether the brokers require tls or a username";
     }
     const char *mechanism = connector_param_or_default(&kafka->client->params, "kafka", "sasl_mechanism");
     if (error == RD_KAFKA_RESP_ERR__AUTHENTICATION && strstr(mechanism, "SCRAM") != NULL &&

@@ -37,7 +37,7 @@ bool jetstream_check(const struct jetstream *js, natsStatus status)
 {
     if (status == NATS_OK) return true;
     struct log_client *client = js->client;
-    const char *cause = describe_status(status), *fix = "check the servers and the network";
+    const char *cause = describe_status(status), *fix = "check the servers, the network and DNS";
     enum connection_end end = CONNECTION_REFUSED;
     if (!jetstream_check_permissions(js)) return false;
     if (status == NATS_CONNECTION_AUTH_FAILED) {
