@@ -8,7 +8,6 @@
 #include "coordinator/api/handler.h"
 #include "coordinator/control/plan/scaling.h"
 
-
 void api_summary(struct request *req)
 {
     struct control_counts counts;
