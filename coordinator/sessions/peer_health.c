@@ -26,6 +26,8 @@ void peer_health_update(struct peer_health *h, const struct replog_status *statu
         h->unanswered_ms = 0;
         h->needs_padding = false;
     }
+    /* A leader that is also silent on Raft is frozen or overloaded, so moving the workers would not help. */
+    if (status->leader_silent_ms > GOSSIP_INTERVAL_MS) h->unanswered_ms = 0;
     h->status = *status;
     h->updated_ms = now_ms;
 }

@@ -66,6 +66,15 @@ TEST(a_follower_is_cut_off_until_a_response_or_a_new_leader)
     CHECK_INT(n.handovers, 0);
 }
 
+TEST(a_follower_of_a_frozen_leader_keeps_its_workers)
+{
+    struct node n = node_with_leader(2);
+    n.status.leader_silent_ms = 2000;
+    end_gossip(&n, 2, (struct gossip_outcome){0});
+    run_ms(&n, 2000);
+    CHECK(!is_cut_off(&n));
+}
+
 TEST(gossip_to_the_leader_is_padded_until_a_padded_message_passes)
 {
     struct node n = node_with_leader(2);
