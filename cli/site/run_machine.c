@@ -421,14 +421,17 @@ static void find_colocated(struct observer *o)
 
 static void describe_members(struct observer *o, struct text_builder *out)
 {
+    OWNED(text_builder) stalled = {0};
     unsigned voters = 0;
     for (const struct json *member = first_member(o); member != NULL; member = json_next(member)) {
         if (strcmp(json_text_or(member, "role", ""), "voter") != 0) continue;
         voters++;
+        const char *address = json_text_or(member, "address", "");
+        if (json_bool_or(member, "disk_stalled", false))
+            text_append_format(&stalled, "%s%s", stalled.length == 0 ? "" : ", ", address);
         /* Right after a start, the leader has not heard from this machine yet. */
-        if (member != own_member(o) && strcmp(json_text_or(member, "status", ""), "UNREACHABLE") == 0)
-            text_append_format(out, "%s%s", out->length == 0 ? "warning: unreachable machines: " : ", ",
-                               json_text_or(member, "address", ""));
+        else if (member != own_member(o) && strcmp(json_text_or(member, "status", ""), "UNREACHABLE") == 0)
+            text_append_format(out, "%s%s", out->length == 0 ? "warning: unreachable machines: " : ", ", address);
     }
     if (out->length > 0 || voters < 3)
         o->colocated_until_ms = 0;
@@ -436,6 +439,9 @@ static void describe_members(struct observer *o, struct text_builder *out)
         find_colocated(o);
     if (out->length > 0)
         text_append_cstr(out, "; start them, or replace them with 'perun invite --replace ADDRESS > FILE'");
+    else if (stalled.length > 0)
+        text_append_format(out, "warning: machines whose disk does not complete writes: %s; check their disks",
+                           stalled.data);
     else if (voters == 1)
         text_append_cstr(out, "the site has one machine; add two more with 'perun invite ADDRESS > FILE'");
     else if (voters == 2)

@@ -25,14 +25,20 @@ def slow_disk(sync_ms, log=None):
     return env if log is None else env | {"SLOW_SYNC_LOG": str(log)}
 
 
+def hung_disk(trigger):
+    """Returns an environment in which all syncs block while the file `trigger` exists."""
+    return {"LD_PRELOAD": _build_library("hung_disk.c"), "HUNG_DISK": str(trigger)}
+
+
 class HungDisk:
     """Blocks all syncs of one node between hang() and release(). Create it before the node starts, and after
     Cluster.add_wall(). `env` can name further libraries to preload."""
 
     def __init__(self, node, env=None):
         self.trigger = node.cluster.folder / f"{node.name}-disk-hangs"
-        env = {**(env or {}), "HUNG_DISK": self.trigger}
-        env["LD_PRELOAD"] = f"{_build_library('hung_disk.c')} {env.get('LD_PRELOAD', '')}"
+        others = env or {}
+        env = others | hung_disk(self.trigger)
+        env["LD_PRELOAD"] += f" {others.get('LD_PRELOAD', '')}"
         node.prefix = [*node.prefix, "env", *(f"{name}={value}" for name, value in env.items())]
 
     def hang(self):

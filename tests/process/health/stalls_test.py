@@ -1,6 +1,7 @@
 """Tests how a coordinator that is alive but stuck is reported. The simulator and the drills test the failover."""
 from tests.harness.cluster import Cluster
-from tests.harness.preload import HungDisk, slow_lookup
+from tests.harness.grown_site import GrownSite
+from tests.harness.preload import HungDisk, hung_disk, slow_lookup
 from tests.harness.process import free_port, wait_until
 from tests.process.health.doctor_test import doctor, findings, wait_for
 
@@ -45,6 +46,22 @@ def test_hung_disk_is_named_until_it_recovers():
         wait_until(lambda: findings([stalled.url])[0] == 0, 60, "doctor to report no problem")
         events = "log_stalled", "workers_released", "log_resumed", "leader_missing"
         assert [count_events(stalled, event) for event in events] == [1, 1, 1, 0]
+
+
+def test_terminal_of_a_site_names_the_hung_disk_of_another_machine(tmp_path):
+    trigger, env = tmp_path / "disk-hangs", {"PERUN_RAFT_ELECTION_MS": RARE_ELECTIONS[1]}
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site/total.vpl").write_text("stream Total = Reading.aggregate(n: count()).emit(n)\n")
+    with GrownSite(tmp_path) as site:
+        first = site.start_first(**env)
+        site.shell(site.invite)
+        site.start_joined(2, **env)
+        site.start_joined(3, **env, **hung_disk(trigger))
+        site.wait_redundant()
+        trigger.touch()
+        site.callback(trigger.unlink)
+        assert site.api.post("connectors", {"name": "out", "connector_type": "console", "params": {}}).status == 201
+        assert f"https://127.0.0.3:{site.port}" in first.wait_line("disk does not complete writes", 60)
 
 
 def test_failing_http_path_is_named_with_its_direction():
