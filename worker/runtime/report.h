@@ -41,7 +41,7 @@ enum report_kind {
     REPORT_FIELD_HISTORY,
     REPORT_BACKLOGS, /* `backlogs` replaces the previous list. */
     REPORT_CONVERTING, /* The engine has no state until REPORT_CONVERTED. */
-    /* The engine has the state of the previous runner. Unless `text` is empty, it describes what was discarded. */
+    /* The engine has the state of the previous runner, if any. Unless `text` is empty, it describes what was lost. */
     REPORT_CONVERTED,
     REPORT_REPLACED, /* The edit has taken effect, so the next runner is open. See runner_edit. */
     REPORT_CLOSED, /* The data thread no longer uses the runner. */

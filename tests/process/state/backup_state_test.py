@@ -220,6 +220,62 @@ def test_a_backup_wins_over_an_older_disk_and_is_not_dropped_if_its_files_are_mi
         assert re.search(PERIOD, losses(cluster)["p"])
 
 
+@pytest.mark.parametrize("source", ["disk", "backup", "nothing"])
+def test_a_rule_that_is_missing_from_the_copy_of_its_feed_reports_one_loss(source):
+    with Cluster(coordinators=1, workers=1, coordinator_flags=SHORT_WAIT) as cluster, Webhook() as web:
+        cluster.add_mqtt_connector()
+        cluster.add_connector("web", "http", {"url": web.url, "batch": 1000})
+        names = ["kept", "deleted", "reset_before", "reset_after", "stateless"]
+        api, worker, publisher = cluster.api(), cluster.workers[0], Source(cluster.broker.port, ["in/0"])
+
+        def rule(name):
+            step = "emit(seq, n: 0" if name == "stateless" else "aggregate(seq: last(seq), n: count()"
+            return f'stream S = SensorReading.from(mq, topic: "in/0").{step}, rule: "{name}").to(web)'
+
+        def next_counts():
+            def counts():
+                return {e["rule"]: e["n"] for e in web.events() if e["seq"] == publisher.sent - 1}
+
+            cluster.wait_running()
+            publisher.publish(1)
+            wait_until(lambda: len(counts()) == len(names), 60, "a result of each rule")
+            return [counts()[name] for name in names]
+
+        cluster.deploy("g", {name: rule(name) for name in names})
+        (feed_id,) = set(placement_field(cluster, "feed_id").values())
+        assert feed_id is not None
+        api.post("pipeline-groups/g/reset-state?wait=9&pipeline=reset_before").require_success()
+        assert next_counts() == [1, 1, 1, 1, 0]
+        save(cluster)
+        assert losses(cluster) == {}
+        if source == "nothing":
+            worker.kill()
+        else:
+            spec = {"name": "g", "pipelines": [{"name": "kept", "source": rule("kept")}]}
+            api.put("pipeline-groups/g?wait=9", spec).require_success()
+            wait_until(lambda: list(cluster.placements_of("g")) == ["kept"], 60, "the deletions")
+            # The start of a new rule is committed to the journal, after the removals.
+            spec["pipelines"].append({"name": "new", "source": rule("new")})
+            api.put("pipeline-groups/g?wait=9", spec).require_success()
+            cluster.wait_running()
+            assert losses(cluster) == {}
+            restore(cluster, [worker])
+        if source != "disk":
+            shutil.rmtree(cluster.folder / "perun-state")
+        api.post("pipeline-groups/g/reset-state?wait=0&pipeline=reset_after").require_success()
+        worker.start()
+        counts, affected, cause = {
+            "disk": ([2, 1, 1, 1, 0], ["deleted", "reset_before"], "shared feed lacks this pipeline"),
+            "backup": ([2, 2, 2, 1, 0], names, PERIOD),
+            "nothing": ([1, 1, 1, 1, 0], names, "restarts with empty state"),
+        }[source]
+        assert next_counts() == counts
+        publisher.close()
+        assert placement_field(cluster, "states_lost") == {name: int(name in affected) for name in names}
+        found = losses(cluster)
+        assert set(found) == set(affected) and all(re.search(cause, text) for text in found.values()), found
+
+
 # ---- Gaps ----
 
 
