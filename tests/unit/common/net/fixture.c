@@ -178,3 +178,29 @@ void reply_free(struct reply *reply)
 {
     text_builder_free(&reply->body);
 }
+
+/* ---- Name lookups ---- */
+static _Atomic bool are_lookups_paused;
+static _Atomic unsigned paused_lookups;
+
+__typeof__(uv_getaddrinfo) __real_uv_getaddrinfo, __wrap_uv_getaddrinfo;
+int __wrap_uv_getaddrinfo(uv_loop_t *loop, uv_getaddrinfo_t *request, uv_getaddrinfo_cb done, const char *host,
+                          const char *service, const struct addrinfo *hints)
+{
+    if (are_lookups_paused) {
+        paused_lookups++;
+        while (are_lookups_paused) uv_sleep(1);
+        paused_lookups--;
+    }
+    return __real_uv_getaddrinfo(loop, request, done, host, service, hints);
+}
+
+void fixture_pause_lookups(bool is_paused)
+{
+    are_lookups_paused = is_paused;
+}
+
+unsigned fixture_paused_lookups(void)
+{
+    return paused_lookups;
+}

@@ -49,3 +49,7 @@ struct http_client_request *fixture_start(struct fixture *f, struct reply *reply
                                           const char *path, struct text body);
 void fixture_call(struct fixture *f, struct reply *reply, enum http_method method, const char *path, struct text body);
 void reply_free(struct reply *reply);
+
+/* While lookups are paused, each name lookup blocks its thread. */
+void fixture_pause_lookups(bool is_paused);
+unsigned fixture_paused_lookups(void); /* Returns the number of blocked lookups. */

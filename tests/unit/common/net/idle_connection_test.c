@@ -6,7 +6,6 @@
 #include <poll.h>
 #include <sys/socket.h>
 #include <unistd.h>
-#include <uv.h>
 
 #include "common/base/clock.h"
 
@@ -145,34 +144,20 @@ TEST(failed_request_is_not_retried_and_its_connection_is_closed)
     close(fd);
 }
 
-static void wait_for_release(uv_work_t *work)
-{
-    uv_sem_wait(work->data);
-}
-
 TEST(a_call_that_waits_for_its_lookup_takes_the_connection_of_a_finished_call)
 {
     struct scene s;
     struct reply second = {0};
-    uv_work_t blockers[16]; /* They occupy the thread pool, so that no lookup runs. */
-    uv_loop_t blockers_loop;
-    uv_sem_t release;
     scene_open(&s);
     memcpy(s.f.base, "http://localhost", strlen("http://127.0.0.1"));
     int fd = send_request(&s, -1);
-    INVARIANT(uv_sem_init(&release, 0) == 0 && uv_loop_init(&blockers_loop) == 0);
-    for (size_t i = 0; i < ARRAY_COUNT(blockers); i++) {
-        blockers[i].data = &release;
-        INVARIANT(uv_queue_work(&blockers_loop, &blockers[i], wait_for_release, NULL) == 0);
-    }
+    fixture_pause_lookups(true);
     (void)fixture_start(&s.f, &second, HTTP_GET, "/", TEXT(""));
     bool is_answered = respond_and_check(&s, fd, OK);
     run_until_readable(&s, fd);
     write_string(fd, OK);
     is_answered &= fixture_wait(&s.f, &second.is_done) && second.error == 0;
-    for (size_t i = 0; i < ARRAY_COUNT(blockers); i++) uv_sem_post(&release);
-    INVARIANT(uv_run(&blockers_loop, UV_RUN_DEFAULT) == 0 && uv_loop_close(&blockers_loop) == 0);
-    uv_sem_destroy(&release);
+    fixture_pause_lookups(false);
     CHECK(is_answered);
     close(fd);
     reply_free(&second);
