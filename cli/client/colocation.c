@@ -5,12 +5,14 @@
 #include <netdb.h>
 
 #include "cli/client/deployed.h"
+#include "common/base/clock.h"
 #include "common/catalog/connector_params.h"
 #include "common/vpl/connectors.h"
 
 /* An alias of every address of this machine, which can have several networks. */
 #define THIS_MACHINE "(this machine)"
 #define DEBIAN_OWN_ADDRESS "127.0.1.1" /* Debian maps a machine's own name to this address. */
+#define SILENT_DNS_MS 3000u /* A lookup that fails after this time has waited for name servers that do not respond. */
 
 struct search {
     struct map own; /* Set of the IP addresses of this machine. */
@@ -19,6 +21,7 @@ struct search {
     struct arena arena; /* Owns the hosts and the declarations. */
     void (*visit)(void *arg, const char *connector, const char *machine);
     void *arg;
+    bool is_dns_silent; /* Further names are not looked up, because each would wait as long. */
 };
 
 struct text colocation_host_of(struct text address)
@@ -46,12 +49,14 @@ static void add_ip(struct map *set, const struct sockaddr *address)
 /* Adds the host, its IP addresses, and finally THIS_MACHINE if that applies. */
 static void list_aliases(struct map *out, struct search *s, struct text host)
 {
-    struct addrinfo *found = NULL;
+    struct addrinfo *found = NULL, hints = {.ai_socktype = SOCK_STREAM};
+    uint64_t started_ms = clock_monotonic_ms();
     bool is_own = false;
     (void)map_put(out, host, out);
-    if (getaddrinfo(arena_text(&s->arena, host).data, NULL, &(struct addrinfo){.ai_socktype = SOCK_STREAM}, &found) !=
-        0)
-        return;
+    if (s->is_dns_silent) hints.ai_flags = AI_NUMERICHOST;
+    int rc = getaddrinfo(arena_text(&s->arena, host).data, NULL, &hints, &found);
+    s->is_dns_silent |= rc == EAI_AGAIN && clock_monotonic_ms() - started_ms >= SILENT_DNS_MS;
+    if (rc != 0) return;
     for (const struct addrinfo *at = found; at != NULL; at = at->ai_next) add_ip(out, at->ai_addr);
     freeaddrinfo(found);
     MAP_EACH (alias, out) is_own |= map_get_cstr(&s->own, alias->key) != NULL;
@@ -132,6 +137,10 @@ int colocation_each(struct client *client, const struct json *members, const cha
     int exit_code = client_each(client, "/connectors", "connectors", check_stored, &s);
     if (exit_code == EXIT_OK) exit_code = deployed_read(&deployed, client);
     for (size_t i = 0; i < deployed.count; i++) check_declared(&s, deployed.items[i].source);
+    if (s.is_dns_silent)
+        fputs("warning: a DNS lookup timed out, so not all connectors were checked for servers that run on the "
+              "cluster's machines; check the name servers\n",
+              client->errors);
     map_free(&s.own);
     map_free(&s.machines);
     map_free(&s.checked);

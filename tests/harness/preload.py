@@ -143,7 +143,7 @@ def fast_waits(process_name, trigger):
 
 def slow_lookup(delay):
     """Returns an environment in which names that end in .test resolve to 127.0.0.1, after the number of seconds in the
-    file `delay`."""
+    file `delay`. Names that end in .dead.test fail after that time."""
     return {"LD_PRELOAD": _build_library("slow_lookup.c"), "SLOW_LOOKUP": str(delay)}
 
 

@@ -5,14 +5,15 @@ import subprocess
 
 import pytest
 
-from tests.harness.cluster import Cluster, Worker, binary
+from tests.harness.cluster import Cluster, Processes, Worker, binary
 from tests.harness.load import new_client
-from tests.harness.preload import slow_lookup
+from tests.harness.preload import HungDisk, slow_lookup
 from tests.harness.process import wait_until
 from tests.harness.site import Site, rule
 
 TIMED_OUT = "the DNS lookup of the host name timed out"
 NEVER = "1000"
+POOL_THREADS = 4  # The size of libuv's thread pool in a worker.
 
 
 @pytest.fixture
@@ -92,6 +93,43 @@ def test_an_isolated_worker_detects_a_takeover_despite_a_slow_lookup(site, delay
     successor = new_client(f"perun-{pipeline_id}", clean=False)
     successor.connect(cluster.broker.host, cluster.broker.port)
     wait_until(lambda: b"another worker may own" in worker.api.get(pipeline_id).body, what="the worker to wait")
+
+
+def test_hung_journal_syncs_do_not_block_the_lookup_of_a_reconnect(delay):
+    cluster, names = Cluster(coordinators=1, workers=1), [f"r{n}" for n in range(8)]
+    disk = HungDisk(cluster.workers[0], slow_lookup(delay))
+    with cluster, Site(cluster) as site:
+        site.callback(disk.release)
+        cluster.add_mqtt_connector(host="broker.test")
+        cluster.deploy("g", {name: {"source": rule(name, f"in/{name}"), "feed": name} for name in names})
+        disk.hang()
+        for name in names:
+            site.send(f"in/{name}", {"seq": 1})
+            site.expect(name, [[1, 1]])
+        wait_until(lambda: disk.blocked_syncs() >= POOL_THREADS, what="the syncs to fill the thread pool")
+        with site.resubscribing():
+            cluster.broker.restart()
+        for name in names:
+            site.send(f"in/{name}", {"seq": 2})
+            site.expect(name, [[1, 1], [2, 3]])
+
+
+class TwoHosts(Processes):
+    def host_of(self, name):
+        return "localhost" if name == "c2" else "127.0.0.1"
+
+
+def test_doctor_waits_for_silent_name_servers_only_once(delay):
+    with Cluster(coordinators=2, workers=1, env=slow_lookup(delay), backend=TwoHosts()) as cluster:
+        for name in "abc":
+            cluster.add_mqtt_connector(name, host=f"{name}.dead.test")
+        cluster.add_mqtt_connector("local")
+        delay.write_text("3")
+        doctor = run_cli(cluster, "doctor", "-o", "json", "--server", cluster.peer_urls[0])
+        delay.unlink()
+    assert doctor.stderr.count("no response for") == 1 and "not all connectors were checked" in doctor.stderr
+    findings = json.loads(doctor.stdout)["findings"]
+    assert [f["subjects"] for f in findings if f["kind"] == "server_on_member"] == [["local"]]
 
 
 @pytest.mark.parametrize("kind, address", [("nats", "servers"), ("kafka", "brokers")])
