@@ -59,6 +59,7 @@ nav:
       - operations/monitoring.md
       - operations/runbooks.md
       - operations/readiness.md
+      - operations/readiness-notes.md
   - Reference:
       - VPL:
           - reference/vpl/README.md

@@ -145,6 +145,7 @@ class Bench:
         victim, start_time = self.pair()[role], time.monotonic_ns()
         (victim.process.kill if is_killed else victim.process.freeze)()
         pause_ms = self.results_after_ms(start_time)
+        assert victim.process.is_frozen or not victim.is_alive(), "the injected fault had no effect"
         victim.process.kill()
         victim.process.is_frozen = False
         self.wait_in_sync()
@@ -190,11 +191,18 @@ def running(sources, workers, relaxed_timeouts=True, worker_flags=(), **fields):
             bench.load.stop()
 
 
+@contextlib.contextmanager
+def running_for_faults():
+    """Runs the workload on which Bench.fail is timed. The drills S-01 to S-04 use it too."""
+    with running([TOTAL.format(number=0)], 3, relaxed_timeouts=RELAXED_TIMEOUTS) as bench:
+        bench.load.rate(RATE)
+        yield bench
+
+
 def faults(sizes):
     """Measures the output pause when the primary or standby is killed or frozen."""
     samples = {}
-    with running([TOTAL.format(number=0)], 3, relaxed_timeouts=RELAXED_TIMEOUTS) as bench:
-        bench.load.rate(RATE)
+    with running_for_faults() as bench:
         for name, role, count in FAULTS:
             samples[name] = [bench.fail(role, count == "kills", f"{name}-{n}") for n in range(sizes[count])]
         counts = bench.counts("faults")

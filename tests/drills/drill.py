@@ -152,11 +152,12 @@ class Drill:
             return "ERROR"
         return "FAIL" if self.missed() else "PASS"
 
-    def keep_logs(self, directory):
-        """Copy the process logs to the report directory, replacing the logs of the drill's previous run."""
+    def keep_logs(self, directory, suffix=""):
+        """Copy the process logs to the report directory, replacing the logs of the drill's previous run. A drill
+        with a second cluster gives its folder a `suffix`."""
         if self.logs is None:
             return
-        destination = pathlib.Path(self.logs) / self.id
+        destination = pathlib.Path(self.logs) / (self.id + suffix)
         shutil.rmtree(destination, ignore_errors=True)
         destination.mkdir(parents=True)
         for file in pathlib.Path(directory).rglob("*.log"):

@@ -1,7 +1,6 @@
 """Runs stateful pipelines under load and compares every result with its expected value.
 
 One pipeline computes a running total, so a single lost or duplicated input changes all later results."""
-import bisect
 import json
 import random
 import subprocess
@@ -33,9 +32,6 @@ PATTERN_TOPICS = ["out/bursts", "out/met", "out/rise", "out/silent"]
 KINDS = ["low", "high", "mid", "mid", "mid", "mid", "mid", "mid"]
 QUEUE_SPARE = 500  # Broker queue slots reserved for inputs that are processed but not yet acknowledged.
 END_MS = 10000  # The final event advances event time by this much, which fires all pending timers.
-# Control messages use the same publisher, broker and subscriber as the inputs and results, but bypass perun.
-CONTROL_TOPIC = "control"
-INPUTS_PER_CONTROL = 10
 
 
 class Readings(Source):
@@ -44,14 +40,12 @@ class Readings(Source):
     Publishing pauses before the broker's queue would overflow, because such losses are not caused by perun. D-B04 tests
     queue overflow."""
 
-    def __init__(self, broker, seed, results, with_control):
+    def __init__(self, broker, seed, results):
         super().__init__(broker.port, ["in/0"], client_id="readings")
         self.queue_max, self.results = broker.queue_max, results
         self.random = random.Random(seed)
         self.begin_ms = int(time.time() * 1000) - END_MS
         self.payloads = []
-        self.with_control = with_control
-        self.control_sent_at = []
 
     def has_capacity(self):
         is_queue_full = (
@@ -75,14 +69,6 @@ class Readings(Source):
         self.sent_at.append(time.monotonic())
         self.sent += 1
         self.client.publish("in/0", self.payloads[seq], qos=1)
-        if self.with_control and seq % INPUTS_PER_CONTROL == 0:
-            self._publish_control()
-
-    def _publish_control(self):
-        with self._changed:
-            self._acked -= 1  # The ack of a control message must not count as the ack of an input.
-        self.control_sent_at.append(time.monotonic())
-        self.client.publish(CONTROL_TOPIC, str(len(self.control_sent_at) - 1), qos=1)
 
 
 class Results(Sink):
@@ -91,13 +77,9 @@ class Results(Sink):
     def __init__(self, port, topics):
         self.received = {topic: [] for topic in topics}
         self.newest = dict.fromkeys(topics, 0)  # For each topic, the highest input sequence number seen in a result.
-        self.control_received_at = {}
-        super().__init__(port, [*topics, CONTROL_TOPIC], client_id="results")
+        super().__init__(port, topics, client_id="results")
 
     def _on_message(self, client, data, message):
-        if message.topic == CONTROL_TOPIC:
-            self.control_received_at.setdefault(int(message.payload), time.monotonic())
-            return
         self.received[message.topic].append(message.payload.decode())
         self.newest[message.topic] = max(self.newest[message.topic], json.loads(message.payload)["seq"])
         super()._on_message(client, data, message)
@@ -112,18 +94,6 @@ class Results(Sink):
 
     def duplicate_count(self, topics=None):
         return sum(len(self.received[topic]) - len(set(self.received[topic])) for topic in topics or self.received)
-
-
-def control_delays_ms(sent_at, received_at, begin, end):
-    """Return the longest pause between control messages, and their longest transit time, from `begin` to `end`.
-
-    The arguments are in monotonic seconds. `sent_at` and `received_at` are indexed by message number. Time in transit
-    after `end` does not count, because it cannot have delayed the recovery."""
-    numbers = range(bisect.bisect_left(sent_at, begin), bisect.bisect_right(sent_at, end))
-    times = [begin, *(sent_at[n] for n in numbers), end]
-    pause = max(later - earlier for earlier, later in zip(times, times[1:]))
-    transit = max((min(end, received_at.get(n, end)) - sent_at[n] for n in numbers), default=0.0)
-    return pause * 1000, transit * 1000
 
 
 def totals_of(count):
@@ -154,14 +124,11 @@ def simulated(directory, payloads):
 
 
 class StatefulRig(Rig):
-    """Runs the given stateful programs under load on three workers, each program with a standby.
+    """Runs the given stateful programs under load on three workers, each program with a standby."""
 
-    With `slow_ms`, each longer recovery is reported together with the delays of the control messages."""
-
-    def __init__(self, drill, programs, slow_ms=None, **options):
+    def __init__(self, drill, programs, **options):
         super().__init__(drill, with_firewall=drill.backend.can_partition_network(), workers=3, **options)
-        self.programs, self.slow_ms = programs, slow_ms
-        self.slow = []  # (name, begin in monotonic seconds, ms) of each slow recovery.
+        self.programs = programs
         self.source = self.results = None
         self.losses = 0  # Number of state resets that are expected because of program updates.
 
@@ -171,7 +138,7 @@ class StatefulRig(Rig):
         self.cluster.deploy("state", self.programs)
         topics = ["out/totals", *(PATTERN_TOPICS if "patterns" in self.programs else [])]
         self.results = Results(self.cluster.broker.port, topics)
-        self.source = Readings(self.cluster.broker, self.drill.seed, self.results, self.slow_ms is not None)
+        self.source = Readings(self.cluster.broker, self.drill.seed, self.results)
         self.source.start(self.rate)
         self.callback(self.source.stop)
         self.wait_in_sync()
@@ -210,19 +177,7 @@ class StatefulRig(Rig):
     def measure_recovery(self, name, moment, still_delivers=False):
         """Sample the time from the fault at `moment` until results resume. If the victim could still deliver after
         `moment`, only inputs sent from now on count."""
-        ms = self.wait_results(None if still_delivers else moment, since=moment)
-        self.drill.sample(name, ms)
-        if self.slow_ms is not None and ms > self.slow_ms:
-            self.slow.append((name, moment / 1e9, ms))
-
-    def report_slow_recoveries(self):
-        sent_at, received_at = self.source.control_sent_at, self.results.control_received_at
-        for name, begin, ms in self.slow:
-            pause, transit = control_delays_ms(sent_at, received_at, begin, begin + ms / 1000)
-            self.drill.note(
-                f"slow {name}, {ms:.0f} ms: control messages that bypass perun took up to {transit:.0f} ms, "
-                f"and the publisher paused for up to {pause:.0f} ms"
-            )
+        self.drill.sample(name, self.wait_results(None if still_delivers else moment, since=moment))
 
     def finish(self):
         """Stop the load and wait for the remaining results. Return topic -> expected results of PATTERNS."""

@@ -6,6 +6,8 @@ from .process import wait_until
 
 # The default limit of unacknowledged inputs per pipeline. It bounds the duplicates after a kill without a backlog.
 INFLIGHT = 40
+# The default limit of unacknowledged outputs per pipeline. With a backlog, they can be duplicated too.
+WINDOW = 256
 _numbers = itertools.count(1)
 
 

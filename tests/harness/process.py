@@ -41,6 +41,20 @@ class WaitTimeout(AssertionError):
     """A wait timed out. The message contains the condition and the last observed value."""
 
 
+class Interruption:
+    """Turns the first SIGINT or SIGTERM into KeyboardInterrupt. Later signals do not disturb the cleanup."""
+
+    def __init__(self):
+        self.signal = None
+        for number in signal.SIGINT, signal.SIGTERM:
+            signal.signal(number, self._on_signal)
+
+    def _on_signal(self, number, _frame):
+        if self.signal is None:
+            self.signal = signal.Signals(number)
+            raise KeyboardInterrupt
+
+
 def wait_until(condition, timeout=TIMEOUT_S_MIN, what="condition", every=None):
     """Polls condition() until it returns a true value, and returns that value.
 

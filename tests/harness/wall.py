@@ -8,7 +8,7 @@ import sys
 import time
 
 from . import link
-from .process import ROOT, Process
+from .process import DIES_WITH_PARENT, ROOT, Interruption, Process
 from .sockets import connections
 
 GROUP_FIRST = 20001
@@ -23,7 +23,10 @@ def has_namespaces():
 
 def enter_namespaces():
     """Re-execute the script in private network, mount and PID namespaces, if permitted. Firewall rules and processes
-    then disappear when the run ends."""
+    then disappear when the run ends.
+
+    The script becomes process 1 of its namespace, which ignores SIGTERM by default. It must create an
+    Interruption, because a signal is repeated until the script exits."""
     if INSIDE in os.environ:
         return
     prefix = UNSHARE + ([] if os.geteuid() == 0 else ["--map-root-user"])
@@ -36,7 +39,19 @@ def enter_namespaces():
     )
     os.environ[INSIDE] = "yes" if is_possible else ""
     if is_possible:
-        os.execvp(prefix[0], [*prefix, *inner, sys.executable, os.path.abspath(sys.argv[0]), *sys.argv[1:]])
+        sys.exit(_run_unshare([*prefix, *inner, sys.executable, os.path.abspath(sys.argv[0]), *sys.argv[1:]]))
+
+
+def _run_unshare(argv):
+    """Run unshare and return its exit status. unshare blocks SIGINT and SIGTERM, so pass them on to its child."""
+    unshare, interruption = subprocess.Popen([*DIES_WITH_PARENT, *argv]), Interruption()
+    try:
+        return unshare.wait()
+    except KeyboardInterrupt:
+        while unshare.poll() is None:  # A child that is still starting has no handler, and misses the signal.
+            subprocess.run(["pkill", "--signal", interruption.signal.name, "--parent", str(unshare.pid)], check=False)
+            time.sleep(0.2)
+        return unshare.returncode
 
 
 class Wall:

@@ -1,6 +1,7 @@
 """D-M01: Inject faults into the primary or standby of stateful pipelines. Results must match an uninterrupted run.
 
-Use `--only FAULT --n 300` to repeat a single fault from FAULTS."""
+Use `--only FAULT --n 300` to repeat a single fault from FAULTS. The recovery from a crash or a freeze is not timed
+here, because S-01 to S-04 measure it with a more precise load generator."""
 import re
 import threading
 import time
@@ -33,7 +34,7 @@ def wait_moved(rig, primary):
 
 def kill_owner(rig):
     primary, successor = rig.pair()
-    rig.measure_recovery("recovery after primary crash", rig.kill(primary)[0])
+    rig.wait_results(rig.kill(primary)[0])
     wait_moved(rig, primary)
     rig.drill.check_never("not taken over by the standby", rig.owner() is not successor)
     primary.start()
@@ -41,7 +42,7 @@ def kill_owner(rig):
 
 def kill_standby(rig):
     _, standby = rig.pair()
-    rig.measure_recovery("recovery after standby crash", rig.kill(standby)[0])
+    rig.wait_results(rig.kill(standby)[0])
     standby.start()
 
 
@@ -61,8 +62,8 @@ def kill_one_after_the_other(rig):
 def freeze_owner(rig):
     """Freeze the primary until the standby has taken over. The old primary must publish nothing when it resumes."""
     primary = rig.owner()
-    moment, _ = rig.freeze(primary)
-    rig.measure_recovery("recovery after primary freeze", moment, still_delivers=True)
+    rig.freeze(primary)
+    rig.wait_results()
     wait_moved(rig, primary)
     rig.pause()
     rig.thaw(primary)
@@ -70,8 +71,7 @@ def freeze_owner(rig):
 
 def freeze_standby(rig):
     _, standby = rig.pair()
-    moment, _ = rig.freeze(standby)
-    rig.measure_recovery("recovery after standby freeze", moment)
+    rig.wait_results(rig.freeze(standby)[0])
     rig.thaw(standby)
 
 
@@ -189,8 +189,8 @@ FAULTS = {
 NEEDS_FIREWALL = ("cut-link", "cut-from-coordinators")
 
 
-def run(drill, only=(), gates=None, ping_flags=RELAXED_PINGS):
-    """Run the drill. `only` selects the faults, and `gates` holds the recovery time limits for gate_samples()."""
+def run(drill, only=(), ping_flags=RELAXED_PINGS):
+    """Run the drill. `only` selects the faults."""
     names = (
         list(only)
         or drill.only
@@ -200,11 +200,11 @@ def run(drill, only=(), gates=None, ping_flags=RELAXED_PINGS):
     assert not unknown, f"unknown faults {unknown}; choose from {', '.join(FAULTS)}"
     programs = {"totals": TOTALS, "patterns": PATTERNS}
     flags = {"coordinator_flags": ping_flags, "worker_flags": ping_flags}
-    with StatefulRig(drill, programs, slow_ms=min(gates.values()) if gates else None, **flags) as rig:
+    with StatefulRig(drill, programs, **flags) as rig:
         for _ in drill.repeat():
             for name in rig.random.sample(names, len(names)):
                 started, repeated = time.monotonic(), rig.results.duplicate_count()
-                # Drain the backlog from the previous fault, so that it does not distort the next measurement.
+                # Drain the backlog from the previous fault, so that it does not affect the next one.
                 rig.wait_results()
                 rig.pause()
                 rig.wait_in_sync()  # On a busy machine, a standby may have fallen out of sync in the meantime.
@@ -222,9 +222,5 @@ def run(drill, only=(), gates=None, ping_flags=RELAXED_PINGS):
         rig.compare("out/totals", rig.totals(), totals_of(rig.source.sent))
         for topic, wanted in patterns.items():
             rig.compare(topic, rig.results.deduplicated(topic), wanted)
-        rig.report_slow_recoveries()
     for name in list(drill.samples):
-        if gates:
-            drill.gate_samples(name, **gates)
-        else:
-            drill.figure_samples(name, "ms")
+        drill.figure_samples(name, "ms")

@@ -1,7 +1,7 @@
 """The S drills: recovery times of stateful pipelines, and specific faults that tests/operations does not target.
 
-Most drills repeat a fault from D-M01, some with a limit on the recovery time. The others repeat pytest tests. The quick
-suite covers the faults through D-M01."""
+Most drills repeat a fault from D-M01, and four of them then time it with the standby benchmark. The others repeat
+pytest tests. The quick suite covers the faults through D-M01."""
 import os
 import re
 import subprocess
@@ -12,13 +12,39 @@ from tests.drills.scenarios import m01_state_survives as m01
 from tests.harness.process import ROOT
 
 ABOUT = {"local_only": m01.ABOUT["local_only"], "quick": 0}
+PRIMARY, STANDBY = 0, 1  # The roles of Bench.fail.
 
 
-def faults(*names, **gates):
-    """Return a drill that repeats these D-M01 faults. It uses the default timeouts if recovery times are enforced."""
-    return lambda drill: m01.run(
-        drill, names, gates=gates, ping_flags=m01.RELAXED_PINGS if drill.is_quick or not gates else []
-    )
+def faults(*names):
+    """Return a drill that repeats these D-M01 faults."""
+    return lambda drill: m01.run(drill, names)
+
+
+def time_recoveries(drill, role, is_killed, p99_ms):
+    """Repeat a fault on the cluster of the standby benchmark, whose load generator is written in C."""
+    from bench import standby  # The driver's container has no bench/, and must still be able to list the drills.
+
+    name = f"recovery after {'primary' if role == PRIMARY else 'standby'} {'crash' if is_killed else 'freeze'}"
+    with standby.running_for_faults() as bench:
+        try:
+            for number in drill.repeat():
+                drill.sample(name, bench.fail(role, is_killed, f"replacement-{number}"))
+            counts = bench.counts("timing")
+        finally:
+            drill.keep_logs(bench.cluster.folder, "-timing")
+    for count in counts:
+        drill.gate(count["name"], count["value"], count["gate"], count["unit"], n=count["n"], is_exact=True)
+    drill.gate_samples(name, p99=p99_ms)
+
+
+def timed_fault(name, role, is_killed, p99_ms):
+    """Return a drill that checks the results of a D-M01 fault with the default timeouts, and then times that fault."""
+
+    def run(drill):
+        m01.run(drill, [name], ping_flags=m01.RELAXED_PINGS if drill.is_quick else [])
+        time_recoveries(drill, role, is_killed, p99_ms)
+
+    return run
 
 
 def tests(*names, times=None):
@@ -45,14 +71,19 @@ def tests(*names, times=None):
     return run
 
 
-STANDBY = "tests/process/state/standby_test.py::test_"
+STANDBY_TEST = "tests/process/state/standby_test.py::test_"
 DRILLS = [
     types.SimpleNamespace(ABOUT={**ABOUT, "id": name, "title": title, "n": n}, run=run)
     for name, title, n, run in (
-        ("S-01", "The primary is killed", 300, faults("kill-owner", p99=25)),
-        ("S-02", "The standby is killed", 300, faults("kill-standby", p99=10)),
-        ("S-03", "The primary is frozen and resumes", 100, faults("freeze-owner", p99=300)),
-        ("S-04", "The standby is frozen", 100, faults("freeze-standby", p99=300)),
+        ("S-01", "The primary is killed", 300, timed_fault("kill-owner", PRIMARY, is_killed=True, p99_ms=25)),
+        ("S-02", "The standby is killed", 300, timed_fault("kill-standby", STANDBY, is_killed=True, p99_ms=10)),
+        (
+            "S-03",
+            "The primary is frozen and resumes",
+            100,
+            timed_fault("freeze-owner", PRIMARY, is_killed=False, p99_ms=300),
+        ),
+        ("S-04", "The standby is frozen", 100, timed_fault("freeze-standby", STANDBY, is_killed=False, p99_ms=300)),
         (
             "S-05",
             "The primary is partitioned from its standby or the coordinators",
@@ -73,8 +104,8 @@ DRILLS = [
             "All workers are killed or lose power",
             20,
             tests(
-                STANDBY + "state_survives_a_simultaneous_crash_of_all_workers",
-                STANDBY + "power_failure_loses_state_only_without_sync",
+                STANDBY_TEST + "state_survives_a_simultaneous_crash_of_all_workers",
+                STANDBY_TEST + "power_failure_loses_state_only_without_sync",
                 times="PERUN_KILLS",
             ),
         ),

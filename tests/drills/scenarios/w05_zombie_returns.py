@@ -6,6 +6,7 @@ import math
 
 from tests.drills.filter_rig import FilterRig
 from tests.drills.rig import HANG_S
+from tests.harness.filters import INFLIGHT, WINDOW
 from tests.harness.process import WaitTimeout, wait_until
 
 ABOUT = {"id": "D-W05", "title": "Frozen worker resumes after failover", "n": 200, "quick": 2, "relaxed_timeouts": True}
@@ -43,7 +44,8 @@ def run(drill):
     with FilterRig(drill) as rig:
         for number in rig.repeat():
             takeovers += inject_fault(drill, rig, longest if number == 2 else None)
-        result = rig.settle()
+        # The freeze creates a backlog. See "Duplicates after a crash" in docs/reference/mqtt.md.
+        result = rig.settle(duplicates_max=WINDOW + INFLIGHT)
     assert result["received"] > 0
     drill.confirm_fault("takeover", takeovers > 0)
     if "zombie_silent_ms" in drill.samples:

@@ -1,18 +1,23 @@
 """Tests the command line and the reports of the drill runner."""
 import json
+import os
 import re
-import runpy
+import signal
 import subprocess
+import sys
 import types
 
 import pytest
 
+from bench import standby
 from tests.drills import readiness, report
 from tests.drills.drill import LIMIT, Drill
-from tests.drills.stateful_rig import control_delays_ms
-from tests.harness.process import ROOT
+from tests.drills.scenarios import state
+from tests.harness.cluster import binary
+from tests.harness.process import ROOT, Process
 
 RUNNER = ROOT / "tests/drills/run"
+ALL_DRILLS = " ".join(readiness.LEVELS.values()).split()
 
 
 def run_drills(*arguments):
@@ -35,8 +40,7 @@ def test_run_subcommand_is_optional():
 
 def test_each_drill_has_exactly_one_readiness_level():
     listed = {line.split()[0] for line in run_drills("list")[1].splitlines() if " n " in line}
-    levels = " ".join(readiness.LEVELS.values()).split()
-    assert len(levels) == len(set(levels)) and set(levels) == listed
+    assert len(ALL_DRILLS) == len(set(ALL_DRILLS)) and set(ALL_DRILLS) == listed
 
 
 def test_readiness_page_is_up_to_date():
@@ -46,57 +50,192 @@ def test_readiness_page_is_up_to_date():
     ), "run tests/drills/run readiness"
 
 
-def test_a_report_replaces_the_results_of_its_own_drills(tmp_path):
-    def run(lost, n, duplicates=0, problem=None):
-        drill = Drill({"id": "D-W01", "title": "Crash detection"}, n, 7)
-        drill.confirm_fault("SIGKILL", True)
-        drill.gate("lost", lost, 0, "events", n=1000, is_exact=True)
-        drill.gate("duplicates", duplicates, 40, "", is_exact=True, kind=LIMIT)
-        drill.problem = problem
-        drill.samples["elsewhere_ms"] = [1.0] * n
-        drill.gate_samples("elsewhere_ms", p99=250)
-        report.write([drill], tmp_path / "r.json", 1.0)
-        readiness.write(
-            [tmp_path / "r.json"],
-            {"D-W01": type("Scenario", (), {"ABOUT": {"title": "Crash detection", "n": 300}})},
-            page,
-        )
-        return readiness.rows_of(page.read_text())
+class Publication:
+    """A readiness page in a new Git repository. HEAD has a parent, and another branch has one further commit."""
 
-    page = tmp_path / "page.md"
+    def __init__(self, folder):
+        self.folder, self.page = folder, folder / "page.md"
+        self.git("init")
+        self.parent, self.head, self.unmerged = [self.commit(message) for message in ("parent", "head", "unmerged")]
+        self.git("branch", "other")
+        self.git("reset", self.head)
+
+    def git(self, *words):
+        settings = ["-c", "user.name=test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false"]
+        return subprocess.run(["git", *settings, *words], cwd=self.folder, capture_output=True, text=True, check=True)
+
+    def commit(self, message):
+        self.git("commit", "--allow-empty", "--message", message)
+        return self.git("rev-parse", "--short", "HEAD").stdout.strip()
+
+    def save_report(self, drills, version=None, name="r.json"):
+        path = self.folder / name
+        report.write(drills, path, 1.0)
+        content = json.loads(path.read_text())
+        content["machine"]["version"] = version or f"perun 0.2.0 ({self.head})"
+        path.write_text(json.dumps(content))
+        return path
+
+    def add(self, *reports):
+        scenario = types.SimpleNamespace(ABOUT={"title": "Crash detection", "n": 300})
+        readiness.write(reports, dict.fromkeys(ALL_DRILLS, scenario), self.page, self.folder)
+        return readiness.rows_of(self.page.read_text())
+
+
+@pytest.fixture
+def publication(tmp_path):
+    return Publication(tmp_path)
+
+
+def finished_drill(name="D-W01", lost=0, n=300, duplicates=0, problem=None):
+    drill = Drill({"id": name, "title": "Crash detection"}, n, 7)
+    drill.confirm_fault("SIGKILL", True)
+    drill.gate("lost", lost, 0, "events", n=1000, is_exact=True)
+    drill.gate("duplicates", duplicates, 40, "", is_exact=True, kind=LIMIT)
+    drill.problem = problem
+    drill.samples["elsewhere_ms"] = [1.0] * n
+    drill.gate_samples("elsewhere_ms", p99=250)
+    return drill
+
+
+def test_a_report_replaces_the_results_of_its_own_drills(publication):
+    def run(**outcome):
+        return publication.add(publication.save_report([finished_drill(**outcome)]))
+
+    page = publication.page
     page.write_text("| `D-W02` Worker crash | correct | met | 0 of 5 events lost | 300 | load 1, perun 0.1.0 (abc) |\n")
-    rows = run(lost=0, n=300)
+    rows = run()
     assert (
         "| correct | met | 0 of 1,000 events lost; elsewhere 1.0 / 1.0 / 1.0 ms | 300 |" in rows["D-W01"]
         and "0 of 5 events lost" in rows["D-W02"]
     )
-    assert re.search(r"These results are from perun 0\.1\.0 and perun [\d.]+\.\n", page.read_text())
-    assert "| correct (short run) | not checked |" in run(lost=0, n=20)["D-W01"]
+    assert "These results are from perun 0.1.0 and perun 0.2.0.\n" in page.read_text()
+    assert "| correct (short run) | not checked |" in run(n=20)["D-W01"]
     assert (
-        "| **wrong** | met | **lost: 3 events** (limit 0); 3 of 1,000 events lost" in run(lost=3, n=300)["D-W01"]
+        "| **wrong** | met | **lost: 3 events** (limit 0); 3 of 1,000 events lost" in run(lost=3)["D-W01"]
         and "**no-go**: D-W01" in page.read_text()
     )
-    assert "| correct | **missed** | **duplicates: 41** (limit 40)" in run(lost=0, n=300, duplicates=41)["D-W01"]
+    assert "| correct | **missed** | **duplicates: 41** (limit 40)" in run(duplicates=41)["D-W01"]
     summary = "| 2 of 10; 8 not run | 1 of 10; **missed**: D-W01; 8 not run | **limits missed**: D-W01 |"
     assert summary in page.read_text()
-    assert "| **aborted** | not checked |" in run(lost=0, n=300, problem="WaitTimeout")["D-W01"]
+    assert "| **aborted** | not checked |" in run(problem="WaitTimeout")["D-W01"]
     assert readiness.rating(["D-W02"], rows) == "**go**" and readiness.rating(["D-W02", "D-W03"], rows) == "incomplete"
 
 
-def test_an_interrupted_run_keeps_its_finished_results(tmp_path, monkeypatch):
-    def run(drill):
-        if drill.id == "second":
-            raise KeyboardInterrupt
-        drill.confirm_fault("SIGKILL", True)
+def test_a_run_that_meets_all_limits_mentions_no_missed_limit(publication):
+    publication.add(publication.save_report([finished_drill(name, duplicates=41) for name in ALL_DRILLS]))
+    rows = publication.add(publication.save_report([finished_drill(name) for name in ALL_DRILLS]))
+    text = re.sub(r"\[[^\]]*\]\(runbooks[^)]*\)", "", publication.page.read_text())
+    assert list(rows) == ALL_DRILLS and not re.search(r"\bmiss", text)
+    fixed = [line for line in text.splitlines() if line not in rows.values()]
+    assert [line for line in fixed if re.search(r"\d (ms|s)\b|\b[0-9a-f]{7,}\b|\d{4}-\d\d", line)] == []
 
-    found = {i: types.SimpleNamespace(ABOUT={"id": i, "title": i, "n": 1}, run=run) for i in ("first", "second")}
-    main = runpy.run_path(str(RUNNER))["main"]
-    main.__globals__.update(scenarios=lambda: found, build=lambda: None, enter_namespaces=lambda: None)
-    monkeypatch.setattr("sys.argv", ["run", "all", "--json", str(tmp_path / "r.json")])
-    with pytest.raises(KeyboardInterrupt):
-        main()
-    saved = json.loads((tmp_path / "r.json").read_text())["drills"]
+
+@pytest.mark.parametrize("version", ["perun 0.2.0 ({0.head})", "perun 0.2.0 ({0.parent})", "commit {0.parent}"])
+def test_a_result_of_an_ancestor_is_added(publication, version):
+    version = version.format(publication)
+    assert publication.add(publication.save_report([finished_drill()], version))["D-W01"].endswith(f", {version} |")
+
+
+@pytest.mark.parametrize(
+    "version", ["perun 0.2.0 ({0.unmerged})", "perun 0.2.0 (0123abcd)", "perun 0.2.0 (unknown)", "commit HEAD"]
+)
+def test_a_result_of_another_commit_is_refused_and_changes_nothing(publication, version):
+    version = version.format(publication)
+    publication.add(publication.save_report([finished_drill()]))
+    before = publication.page.read_text()
+    valid = publication.save_report([finished_drill("D-W02")], name="valid.json")
+    with pytest.raises(SystemExit, match=re.escape(f'r.json: the commit of "{version}" is not an ancestor')):
+        publication.add(valid, publication.save_report([finished_drill("D-W03")], version))
+    assert publication.page.read_text() == before
+
+
+@pytest.mark.parametrize("content", [None, '{"drills": [', "{}", "[]", '{"drills": [{"id": "X", "outcome": "PASS"}]}'])
+def test_a_bad_report_is_named_and_changes_nothing(publication, content):
+    path = publication.folder / "bad.json"
+    if content is not None:
+        path.write_text(content)
+    with pytest.raises(SystemExit, match="bad.json: (cannot read the report|unknown drill X)"):
+        publication.add(publication.save_report([finished_drill()]), path)
+    assert not publication.page.exists()
+
+
+def test_a_survey_refuses_another_commit_before_anything_runs(tmp_path, monkeypatch):
+    (tmp_path / "perun").write_text("#!/bin/sh\necho 'perun 0.2.0 (unknown)'\n")
+    (tmp_path / "perun").chmod(0o755)
+    monkeypatch.setenv("PERUN_BINARY", str(tmp_path / "perun"))
+    code, out, errors = run_drills("survey")
+    assert (code, out) == (1, "") and "is not an ancestor of HEAD" in errors
+
+
+# Runs the real runner, in its namespaces if they are permitted, with drills that need no cluster.
+INTERRUPTED_RUNNER = """
+import runpy, sys, time, types
+
+def run(drill):
+    drill.confirm_fault("SIGKILL", True)
+    if drill.id == "second":
+        try:
+            print("waiting", flush=True)
+            time.sleep(600)
+        finally:
+            time.sleep(0.2)
+            print("cleaned up", flush=True)
+            assert {is_cleanup_successful}
+
+found = {{i: types.SimpleNamespace(ABOUT=dict(id=i, title=i, n=1), run=run) for i in ("first", "second", "third")}}
+main = runpy.run_path("{runner}")["main"]
+main.__globals__.update(scenarios=lambda: found, build=lambda: None)
+sys.exit(main())
+"""
+
+
+@pytest.mark.parametrize("is_cleanup_successful", [True, False])
+@pytest.mark.parametrize("send", [os.kill, os.killpg])
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_an_interrupted_run_keeps_its_finished_results(tmp_path, send, number, is_cleanup_successful):
+    script = tmp_path / "run.py"
+    script.write_text(INTERRUPTED_RUNNER.format(runner=RUNNER, is_cleanup_successful=is_cleanup_successful))
+    env = {"RESULTS": tmp_path, "PERUN_BINARY": binary()}
+    runner = Process("runner", [sys.executable, script, "all"], tmp_path, env=env).start()
+    try:
+        runner.wait_line("waiting")
+        send(runner.pid, number)
+        assert runner.wait() == 128 + number
+    finally:
+        runner.stop()
+    assert "cleaned up" in runner.lines and f"interrupted by {number.name}; not finished: second third" in runner.lines
+    saved = json.loads((tmp_path / "report.json").read_text())["drills"]
     assert [(drill["id"], drill["outcome"]) for drill in saved] == [("first", "PASS")]
+
+
+@pytest.mark.parametrize(
+    "number, fault, name, p99_ms",
+    [
+        (0, "kill_primary", "recovery after primary crash", 25),
+        (1, "kill_standby", "recovery after standby crash", 10),
+        (2, "freeze_primary", "recovery after primary freeze", 300),
+        (3, "freeze_standby", "recovery after standby freeze", 300),
+    ],
+)
+def test_a_timed_drill_takes_its_times_only_from_the_benchmark(monkeypatch, number, fault, name, p99_ms):
+    injected, pauses, fail = [], [], standby.Bench.fail
+
+    def recorded_fail(bench, role, is_killed, new_id):
+        injected.append((fault, role, "kills" if is_killed else "freezes"))
+        pauses.append(fail(bench, role, is_killed, new_id))
+        return pauses[-1]
+
+    monkeypatch.setattr(standby.Bench, "fail", recorded_fail)
+    monkeypatch.setattr(standby, "RATE", 200)
+    monkeypatch.setattr(standby, "RELAXED_TIMEOUTS", True)
+    scenario = state.DRILLS[number]
+    drill = Drill(scenario.ABOUT, 1, 1, is_quick=True)
+    scenario.run(drill)
+    assert injected == [standby.FAULTS[number]] and drill.samples == {name: pauses}
+    limits = {gate["name"]: gate["limit"] for gate in drill.gates}
+    assert limits[f"{name}.p99"] == p99_ms
+    assert limits["out/totals: missing"] == limits["timing.results_lost"] == 0 and drill.outcome() == "PASS"
 
 
 @pytest.mark.parametrize(
@@ -111,13 +250,6 @@ def test_unknown_drill_is_rejected_before_anything_runs(monkeypatch):
     monkeypatch.setenv("PERUN_BINARY", "/nowhere")
     code, out, errors = run_drills("run", "D-X99")
     assert (code, out, errors) == (1, "", "unknown drill D-X99; see tests/drills/run list\n")
-
-
-def test_control_delays_cover_only_the_recovery():
-    sent_at, received_at = [0, 10, 11, 14, 30], {0: 9, 1: 11, 2: 13, 3: 25}
-    assert control_delays_ms(sent_at, received_at, 9, 15) == (3000, 2000)
-    assert control_delays_ms(sent_at, received_at, 15, 20) == (5000, 0)
-    assert control_delays_ms(sent_at, received_at, 29, 31) == (1000, 1000)
 
 
 def test_the_report_splits_each_failover_into_its_four_parts(tmp_path):
