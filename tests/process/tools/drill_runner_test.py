@@ -50,6 +50,17 @@ def test_readiness_page_is_up_to_date():
     ), "run tests/drills/run readiness"
 
 
+def test_readme_quotes_the_takeover_times_of_the_readiness_page():
+    rows = readiness.rows_of(readiness.PAGE.read_text())
+    figures = re.compile(r"(?P<p50>[\d.]+) / (?P<p99>[\d.]+) / [\d.]+ ms \| (?P<n>\d+) ")
+    kill, freeze = figures.search(rows["S-01"]), figures.search(rows["S-03"])
+    quote = (
+        f"{kill['p50']} ms if it is killed (p99 {kill['p99']} ms in {kill['n']} kills), "
+        f"{freeze['p50']} ms if it freezes"
+    )
+    assert quote in (ROOT / "README.md").read_text(), f"README.md must state: {quote}"
+
+
 class Publication:
     """A readiness page in a new Git repository. HEAD has a parent, and another branch has one further commit."""
 
