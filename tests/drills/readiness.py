@@ -47,19 +47,35 @@ LEVELS = {
 }
 # Display names for measurements whose own names are unclear outside their drill.
 LABELS = {
-    "balanced": "time to rebalance",
+    "agreed": "time to agree on a leader",
+    "agreed after thaw": "time to agree on a leader after the pause",
+    "all running": "time until all pipelines run",
     "cause visible": "time to report the cause",
+    "crash found": "crash detection",
+    "delivered by survivors": "time to the next outputs",
     "drain gap": "output pause during drain",
+    "elsewhere": "failover",
+    "even": "time to rebalance",
     "finished": "time to finish the migration",
+    "flow after listening": "outputs resume after the broker starts",
+    "flow after return": "outputs resume after the partition",
+    "flow after theft": "outputs resume after the other client leaves",
     "incident": "time to report the incident",
     "leader after return": "election after quorum returns",
     "move": "migration",
+    "others back": "failover of the other pipelines",
+    "recovery": "time from the restart to a healthy cluster",
+    "refused": "time to refuse a write",
     "settled": "time to converge",
     "sigterm gap": "output pause during shutdown",
+    "silence": "longest output pause",
+    "silent apart": "longest output pause with a reachable broker",
+    "stable after": "time until the worker counts as stable",
     "taken over": "time to replace the old worker",
     "usable": "time until the worker is usable",
     "write": "write latency",
     "write gap": "writes unavailable",
+    "zombie silent": "time until the old pipelines stop",
 }
 PROBLEM_CHARACTERS = 160
 RESULTS_COLUMN, LIMITS_COLUMN = 1, 2
@@ -118,8 +134,8 @@ def times(drill):
         found = [values.get(f"{name}.{q}") for q in ("p50", "p99", "max")]
         if all(found) and found[0]["unit"] == "ms":
             shown = " / ".join(f"{f['value']:.0f}" if f["value"] >= 10 else f"{f['value']:.1f}" for f in found)
-            label = name.removesuffix("_ms").replace("_", " ")
-            yield f"{LABELS.get(label, label)} {shown} ms"
+            label, _, variant = name.replace("_", " ").partition(" ms")
+            yield f"{LABELS.get(label, label)}{variant} {shown} ms"
 
 
 def missed_gates(drill):

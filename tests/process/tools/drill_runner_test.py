@@ -117,7 +117,7 @@ def test_a_report_replaces_the_results_of_its_own_drills(publication):
     page.write_text("| `D-W02` Worker crash | correct | met | 0 of 5 events lost | 300 | load 1, perun 0.1.0 (abc) |\n")
     rows = run()
     assert (
-        "| correct | met | 0 of 1,000 events lost; elsewhere 1.0 / 1.0 / 1.0 ms | 300 |" in rows["D-W01"]
+        "| correct | met | 0 of 1,000 events lost; failover 1.0 / 1.0 / 1.0 ms | 300 |" in rows["D-W01"]
         and "0 of 5 events lost" in rows["D-W02"]
     )
     assert "These results are from perun 0.1.0 and perun 0.2.0.\n" in page.read_text()
