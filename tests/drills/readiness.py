@@ -48,15 +48,15 @@ LEVELS = {
 # Display names for measurements whose own names are unclear outside their drill.
 LABELS = {
     "agreed": "time to agree on a leader",
-    "agreed after thaw": "time to agree on a leader after the pause",
-    "all running": "time until all pipelines run",
+    "agreed after thaw": "time to agree on a leader after the old leader resumes",
+    "all running": "time until the killed worker's pipelines run",
     "cause visible": "time to report the cause",
     "crash found": "crash detection",
-    "delivered by survivors": "time to the next outputs",
+    "delivered by survivors": "time from a coordinator's restart to the next outputs",
     "drain gap": "output pause during drain",
     "elsewhere": "failover",
     "even": "time to rebalance",
-    "finished": "time to finish the migration",
+    "finished": "time until outputs resume",
     "flow after listening": "outputs resume after the broker starts",
     "flow after return": "outputs resume after the partition",
     "flow after theft": "outputs resume after the other client leaves",
@@ -69,7 +69,7 @@ LABELS = {
     "settled": "time to converge",
     "sigterm gap": "output pause during shutdown",
     "silence": "longest output pause",
-    "silent apart": "longest output pause with a reachable broker",
+    "silent apart": "longest output pause during the partition, with a reachable broker",
     "stable after": "time until the worker counts as stable",
     "taken over": "time to replace the old worker",
     "usable": "time until the worker is usable",
@@ -77,6 +77,8 @@ LABELS = {
     "write gap": "writes unavailable",
     "zombie silent": "time until the old pipelines stop",
 }
+# Display names for the counts of losses. The page shows these counts even if the drill permits the loss.
+LOSSES = {"lost": "events lost", "inputs missing from the results": "inputs missing from the results"}
 PROBLEM_CHARACTERS = 160
 RESULTS_COLUMN, LIMITS_COLUMN = 1, 2
 HEAD = """# Production readiness
@@ -91,12 +93,13 @@ The [notes on the drills](readiness-notes.md) explain the methods, and describe 
 
 These results are from {versions}.
 
-A level is rated **go** when all of its drills have passed with the full number of repetitions. Each level also
-depends on the levels before it.
+A level is rated **go** when all of its drills have passed with the full number of repetitions. Each level is rated
+separately.
 
 Results are correct if the drill finds no loss, wrong result or duplicate that the guarantees forbid, and the cluster
 behaves as specified. The limits apply to times, rates, the duplicates that at-least-once delivery permits, and the
-unsaved events that a crashed broker loses.
+unsaved events that a crashed broker loses. Some drills exceed the guarantees on purpose, and cause an
+[expected loss](readiness-notes.md#expected-losses).
 
 | Level | Correct results | Limits met | Rating |
 |---|---|---|---|
@@ -112,8 +115,9 @@ Each failure links to its runbook, which explains the impact, the diagnosis and 
 RESULTS = """
 ## Results by drill
 
-- Durations are given as median / 99th percentile / maximum. Some drills use longer failure detection timeouts than
-  the defaults.
+- Durations are given as median / 99th percentile / maximum, and n is the number of samples if it differs from the
+  repetitions. A row shows at most two of the durations in the drill's own report.
+- Some drills use longer failure detection timeouts than the defaults.
 - A short run has fewer repetitions than the drill specifies, or uses quick mode. Quick mode checks
   event counts but not time limits. A short run does not count as meeting the limits.
 - "not proven" means that the drill could not trigger the failure. "aborted" means that it stopped with an error.
@@ -133,9 +137,13 @@ def times(drill):
     for name in [name[:-4] for name in values if name.endswith(".p50")]:
         found = [values.get(f"{name}.{q}") for q in ("p50", "p99", "max")]
         if all(found) and found[0]["unit"] == "ms":
-            shown = " / ".join(f"{f['value']:.0f}" if f["value"] >= 10 else f"{f['value']:.1f}" for f in found)
+            n = found[0]["n"]
+            distinct = found if n > 1 else found[:1]
+            shown = " / ".join(f"{f['value']:.0f}" if f["value"] >= 10 else f"{f['value']:.1f}" for f in distinct)
+            samples = "" if n == drill["n"] else f" (n = {n:,})"
+            # A variant can follow the unit, as in "elsewhere_ms, partitioned from broker".
             label, _, variant = name.replace("_", " ").partition(" ms")
-            yield f"{LABELS.get(label, label)}{variant} {shown} ms"
+            yield f"{LABELS.get(label, label)}{variant} {shown} ms{samples}"
 
 
 def missed_gates(drill):
@@ -143,7 +151,8 @@ def missed_gates(drill):
 
 
 def measured(drill):
-    counted = [f"{g['value']:.0f} of {g['n']:,} events lost" for g in drill["gates"] if g["name"] == "lost"]
+    losses = [count for count in drill["gates"] + drill["figures"] if count["name"] in LOSSES]
+    counted = [f"{count['value']:,.0f} of {count['n']:,} {LOSSES[count['name']]}" for count in losses]
     missed = [
         f"**{g['name']}: {g['value']:.4g} {g['unit']}".rstrip() + f"** (limit {g['limit']:g})"
         for g in missed_gates(drill)

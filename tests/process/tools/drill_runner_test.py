@@ -109,6 +109,28 @@ def finished_drill(name="D-W01", lost=0, n=300, duplicates=0, problem=None):
     return drill
 
 
+@pytest.mark.parametrize(
+    "samples, shown",
+    [([2, 30, 30], "30 / 30 / 30 ms"), ([2, 2], "2.0 / 2.0 / 2.0 ms (n = 2)"), ([2], "2.0 ms (n = 1)")],
+)
+def test_a_duration_shows_its_variant_and_its_number_of_samples(publication, samples, shown):
+    name = "elsewhere_ms, partitioned from broker"
+    drill = Drill({"id": "D-N06", "title": "Partition"}, 3, 7)
+    drill.confirm_fault("partition", True)
+    drill.samples[name] = samples
+    drill.gate_samples(name, p99=250)
+    rows = publication.add(publication.save_report([drill]))
+    assert f"| failover, partitioned from broker {shown} | 3 |" in rows["D-N06"]
+
+
+def test_a_permitted_loss_is_shown(publication):
+    drill = Drill({"id": "D-B04", "title": "Broker queue full"}, 3, 7)
+    drill.confirm_fault("queue overflow", True)
+    drill.gate("lost", 1200, float("inf"), "events", n=5000, is_exact=True)
+    rows = publication.add(publication.save_report([drill]))
+    assert "| 1,200 of 5,000 events lost | 3 |" in rows["D-B04"]
+
+
 def test_a_report_replaces_the_results_of_its_own_drills(publication):
     def run(**outcome):
         return publication.add(publication.save_report([finished_drill(**outcome)]))
