@@ -7,6 +7,20 @@
 /* After this many attempts the delay doubles each time, to allow for slow disks and CPUs. */
 #define ATTEMPTS_BEFORE_BACKOFF 4u
 #define ATTEMPTS_MAX 10u
+/* The election timeout must cover this many synced writes. The candidate and a voter need one each. The rest is a
+ * margin for competing candidates. */
+#define ELECTION_WRITES 8u
+#define CAMPAIGNS_BEFORE_BACKOFF 2u /* Healthy disks can need a second term after a split vote. */
+#define ELECTION_MS_MAX 10000u
+
+unsigned failover_election_timeout_ms(unsigned configured_ms, uint64_t vote_write_ms, unsigned campaigns)
+{
+    uint64_t timeout_ms = configured_ms;
+    for (unsigned i = CAMPAIGNS_BEFORE_BACKOFF; i < campaigns && timeout_ms < ELECTION_MS_MAX; i++) timeout_ms *= 2;
+    if (timeout_ms < ELECTION_WRITES * vote_write_ms) timeout_ms = ELECTION_WRITES * vote_write_ms;
+    if (timeout_ms > ELECTION_MS_MAX) timeout_ms = ELECTION_MS_MAX;
+    return timeout_ms > configured_ms ? (unsigned)timeout_ms : configured_ms;
+}
 
 static uint64_t loop_ms(const struct failover *f)
 {

@@ -31,6 +31,14 @@ struct failover {
     unsigned rank_delay_ms;
 };
 
+/* Returns an election timeout that lets an election finish on slow disks. Pure.
+ *
+ * The timeout covers several writes of this node's own vote. A voter's disk can be slower still, and needs one write
+ * for each term. The timeout therefore also doubles with each of the `campaigns` after the second, which are the terms
+ * that this node has started without finding a leader. The doubling follows the view-change timer of PBFT (Castro and
+ * Liskov, 1999). The result is at least `configured_ms`, and otherwise at most 10 s. */
+unsigned failover_election_timeout_ms(unsigned configured_ms, uint64_t vote_write_ms, unsigned campaigns);
+
 void failover_init(struct failover *failover, uv_loop_t *loop, struct core *core,
                    void (*on_step)(struct failover *failover));
 /* Handles the exit of `peer`'s process. Returns true if the peer was the leader and a failover has started. */

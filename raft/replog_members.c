@@ -93,6 +93,8 @@ bool replog_members_on_greeting(void *self, raft_id peer, const char *address, s
     }
     if (!transport_has_peer(log->transport, peer)) transport_add_peer(log->transport, peer, address);
     record_greeting(log, peer, &theirs);
+    /* The peer's vote may have been lost with its previous connection, although the outgoing one stayed open. */
+    if (replog_contact(log, peer)->is_up) log->campaigns = 0;
     replog_members_greet(log, response);
     return true;
 }

@@ -77,6 +77,23 @@ static void extend_election_timeout(struct cluster *cluster, struct node *leader
     }
 }
 
+TEST(election_timeout_doubles_after_two_campaigns_up_to_ten_seconds)
+{
+    static const unsigned expected_ms[] = {300, 300, 300, 600, 1200, 2400, 4800, 9600, 10000, 10000};
+    for (unsigned i = 0; i < ARRAY_COUNT(expected_ms); i++)
+        CHECK_INT(failover_election_timeout_ms(300, 0, i), expected_ms[i]);
+    CHECK_INT(failover_election_timeout_ms(300, 0, UINT32_MAX), 10000);
+}
+
+TEST(election_timeout_covers_slow_writes_and_is_never_below_the_configured_one)
+{
+    CHECK_INT(failover_election_timeout_ms(300, 30, 0), 300);
+    CHECK_INT(failover_election_timeout_ms(300, 100, 3), 800);
+    CHECK_INT(failover_election_timeout_ms(300, 100, 4), 1200);
+    CHECK_INT(failover_election_timeout_ms(300, 6000, 0), 10000);
+    CHECK_INT(failover_election_timeout_ms(3600000, 6000, 9), 3600000);
+}
+
 TEST(a_closed_leader_is_replaced_long_before_the_election_timeout)
 {
     struct cluster cluster;

@@ -85,6 +85,7 @@ static void endpoint_open(struct endpoint *endpoint, uv_loop_t *loop, raft_id id
                                         .id = id,
                                         .keys = {{*key}, 1},
                                         .idle_timeout_ms = 5000,
+                                        .user_timeout_ms = 5000,
                                         .self = endpoint,
                                         .on_message = on_message,
                                         .on_link = on_link,
