@@ -48,6 +48,19 @@ def test_hung_disk_is_named_until_it_recovers():
         assert [count_events(stalled, event) for event in events] == [1, 1, 1, 0]
 
 
+def test_release_of_rest_workers_is_logged_once():
+    capacity = {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 1}
+    worker = {"worker_id": "w", "address": "http://127.0.0.1:1", "api_key": "", "capacity": capacity}
+    with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=["--heartbeat-timeout", "600"]) as cluster:
+        survivor, *others = cluster.coordinators
+        assert [survivor.api.post("workers/register", worker).status for _ in range(2)] == [201, 201]
+        for coordinator in others:
+            coordinator.kill()
+        survivor.process.wait_line(" workers_released ", 60)
+        assert survivor.api.post("workers/register", worker).status == 421  # Waits for a leader, with many attempts.
+        assert count_events(survivor, "workers_released") == 1
+
+
 def test_terminal_of_a_site_names_the_hung_disk_of_another_machine(tmp_path):
     trigger, env = tmp_path / "disk-hangs", {"PERUN_RAFT_ELECTION_MS": RARE_ELECTIONS[1]}
     (tmp_path / "site").mkdir()

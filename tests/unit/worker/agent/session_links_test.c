@@ -221,6 +221,67 @@ TEST(return_home_is_abandoned_if_home_goes_silent)
     run_free(run);
 }
 
+/* Keeps `link` alive, and returns the time of the next probe of the home coordinator. */
+static uint64_t next_probe_ms(struct run *run, uint32_t link)
+{
+    do {
+        run_clear(run);
+        run_until_ms(run, run->now_ms + 100);
+        run_frame(run, link, "{\"type\":\"Pong\"}");
+    } while (strstr(text_builder_cstr(&run->trace), "probe") == NULL && run->now_ms < 100000);
+    return run->now_ms;
+}
+
+TEST(home_is_avoided_for_a_minute_only_if_its_disk_stalled)
+{
+    static const struct {
+        unsigned code;
+        uint64_t probe_ms;
+    } cases[] = {{1001, 5000}, {1006, 5000}, {4004, 60000}};
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        struct run *run = connected("http://c1 http://c2");
+        run_closed(run, 1, cases[i].code, 0);
+        run_ack(run, 2);
+        CHECK_INT(next_probe_ms(run, 2), cases[i].probe_ms);
+        run_free(run);
+    }
+}
+
+TEST(home_is_not_avoided_if_another_coordinator_stalls)
+{
+    struct run *run = connected("http://c1 http://c2 http://c3");
+    run_closed(run, 1, 1006, 0);
+    run_ack(run, 2);
+    run_closed(run, 2, 4004, 0);
+    run_ack(run, 3);
+    CHECK_INT(next_probe_ms(run, 3), 5000);
+    run_free(run);
+}
+
+TEST(home_is_avoided_if_it_was_too_slow_to_accept_the_worker)
+{
+    struct run *run = connected("http://c1");
+    run_closed(run, 1, 1006, 0);
+    run_ack(run, 2);
+    run_event(run, (struct session_event){.kind = SESSION_PROBED, .http_status = 200});
+    run_ack(run, 3);
+    CHECK_INT(next_probe_ms(run, 2), 61500);
+    run_free(run);
+}
+
+TEST(avoided_home_is_tried_after_the_other_coordinators)
+{
+    struct run *run = connected("http://c1 http://c2");
+    run_closed(run, 1, 4004, 0);
+    run_closed(run, 2, 1006, 0);
+    run_ack(run, 3);
+    run_clear(run);
+    for (uint32_t link = 3; link <= 5; link++) run_closed(run, link, 1006, 0);
+    CHECK_TRACE(run, "[0] log-disconnected http://c3 (connection closed)\n"
+                     "[0] dial 4 http://c2\n[0] dial 5 http://c3\n[0] dial 6 http://c1\n");
+    run_free(run);
+}
+
 TEST(superseded_error_during_the_return_home_is_harmless)
 {
     struct run *run = connected("http://c1");
