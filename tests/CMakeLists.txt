@@ -90,7 +90,8 @@ endforeach()
 add_executable(sim ${sim_tests})
 target_link_libraries(sim PRIVATE unit_main simulator)
 # The controls of the liveness test disable these decisions.
-target_link_options(sim PRIVATE -Wl,--wrap=stall_update,--wrap=peer_health_is_cut_off,--wrap=peer_health_take_handover)
+target_link_options(sim PRIVATE -Wl,--wrap=stall_update,--wrap=peer_health_is_cut_off,--wrap=peer_health_take_handover
+                    -Wl,--wrap=failover_election_timeout_ms,--wrap=transport_open)
 add_test(NAME sim COMMAND sim)
 
 add_executable(sim_server operations/sim_server.c operations/sim_worker.c)
