@@ -15,7 +15,9 @@ from tests.harness.browser import Page
 from tests.harness.certificates import client_context, create_ca
 from tests.harness.cluster import Cluster, binary
 from tests.harness.http import Api
+from tests.harness.preload import HungDisk
 from tests.harness.process import ROOT, Process, free_port, wait_until
+from tests.process.health.stalls_test import RARE_ELECTIONS, stall_a_follower
 
 GUIDE, SINGLE_SIGN_ON = re.findall(r"```nginx\n(.*?)```", (ROOT / "docs/operations/reverse-proxy.md").read_text(), re.S)
 NAME = "perun.example.com"
@@ -52,13 +54,12 @@ def cluster():
 
 @contextlib.contextmanager
 def documented_proxy(cluster, folder, config):
-    """Yields a client of a proxy from the guide. The second and the third coordinator of its upstream are down."""
+    """Yields a client of a proxy from the guide. The coordinators that the cluster lacks are down."""
     create_ca(folder)
     port = free_port()
+    upstream = [*(c.port for c in cluster.coordinators), free_port(), free_port()]
     for documented, actual in {
-        "10.0.0.1:9100": f"127.0.0.1:{cluster.coordinators[0].port}",
-        "10.0.0.2:9100": f"127.0.0.1:{free_port()}",
-        "10.0.0.3:9100": f"127.0.0.1:{free_port()}",
+        **{f"10.0.0.{n}:9100": f"127.0.0.1:{upstream[n - 1]}" for n in (1, 2, 3)},
         "listen 443": f"listen 127.0.0.1:{port}",
         "rate=10r/s": "rate=1r/m",  # Leaves only the burst, so that the tests do not depend on timing.
         "/etc/nginx/perun.": f"{folder}/server.",
@@ -181,8 +182,18 @@ class IdentityProvider(http.server.BaseHTTPRequestHandler):
 
 
 @pytest.fixture(scope="module")
-def sign_on(tmp_path_factory):
-    """Yields a cluster and a client of both documented hosts. The host for single sign-on is 127.0.0.1."""
+def both_hosts():
+    """Yields the configuration of both documented hosts. The host for single sign-on is 127.0.0.1."""
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), IdentityProvider) as provider:
+        threading.Thread(target=provider.serve_forever, daemon=True).start()
+        config = SINGLE_SIGN_ON.replace(":4180", f":{provider.server_port}")
+        yield GUIDE + config.replace("dashboard.example.com", "127.0.0.1")
+        provider.shutdown()
+
+
+@pytest.fixture(scope="module")
+def sign_on(tmp_path_factory, both_hosts):
+    """Yields a cluster and a client of both documented hosts."""
     folder = tmp_path_factory.mktemp("sign_on")
     keys = [
         {"key": "KEY_OF_ANN", "role": "operator", "name": "ann@example.com"},
@@ -191,21 +202,34 @@ def sign_on(tmp_path_factory):
     ]
     (folder / "keys").write_text(json.dumps({"keys": keys}))
     with contextlib.ExitStack() as stack:
-        provider = stack.enter_context(http.server.ThreadingHTTPServer(("127.0.0.1", 0), IdentityProvider))
-        threading.Thread(target=provider.serve_forever, daemon=True).start()
-        stack.callback(provider.shutdown)
         flags = ["--api-keys", str(folder / "keys")]
         cluster = stack.enter_context(Cluster(coordinators=1, workers=1, key="root", coordinator_flags=flags))
         cluster.add_mqtt_connector()
         cluster.deploy("g", {"p": RULE})
-        config = SINGLE_SIGN_ON.replace(":4180", f":{provider.server_port}").replace(
-            "dashboard.example.com", "127.0.0.1"
-        )
-        yield cluster, stack.enter_context(documented_proxy(cluster, folder, GUIDE + config))
+        yield cluster, stack.enter_context(documented_proxy(cluster, folder, both_hosts))
 
 
 def session(user):
     return {"cookie": f"session={user}"}
+
+
+def test_no_read_fails_for_a_stalled_coordinator_or_for_another_request(both_hosts, tmp_path):
+    cluster = Cluster(coordinators=3, workers=0, broker=False, key="KEY_OF_ANN", coordinator_flags=RARE_ELECTIONS)
+    disks = {c: HungDisk(c) for c in cluster.coordinators}
+    with cluster:
+        spec = {"pipelines": [{"name": "p", "source": "stream Total = E.aggregate(n: count()).emit(n)"}]}
+        assert cluster.api().request("PUT", "pipeline-groups/g?wait=0", spec).status == 201
+        stalled = stall_a_follower(cluster, disks)
+        assert stalled.api.get("workers").status == 503
+        for number, headers in enumerate([{"host": NAME, "x-api-key": cluster.key}, session("ann")]):
+            folder = tmp_path / str(number)
+            folder.mkdir()
+            with documented_proxy(cluster, folder, both_hosts) as proxy:
+                assert [proxy.get("workers", headers=headers).status for _ in range(6)] == [200] * 6
+                # Every coordinator responds with 503, because the pipeline has no worker.
+                assert [proxy.get("pipelines/g/p/inputs", headers=headers).status for _ in range(3)] == [503] * 3
+                assert [proxy.get("workers", headers=headers).status for _ in range(6)] == [200] * 6
+        disks[stalled].release()
 
 
 def test_single_sign_on_gives_each_user_the_role_of_the_mapped_key(sign_on):
