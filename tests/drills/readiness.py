@@ -17,7 +17,7 @@ EVIDENCE = {
     "PerunCertificateExpires": "tests/process/cluster/tls_test.py",
     "PerunLeaderChangesOften": "D-N07 D-C05",
     "PerunPeerFarBehind": "D-C10",
-    "PerunSlowDisk": "D-C05",
+    "PerunSlowDisk": "D-C05 D-C13",
     "PerunDiskFull": "tests/api/storage_test.py",
     "PerunWorkerUnhealthy": "D-W02 D-W04 D-W05 D-N06 D-M01",
     "PerunWorkerFlapping": "D-W08",
@@ -42,7 +42,8 @@ LEVELS = {
     "D-W09 D-W10 D-W11 D-W13 "
     "D-C04 D-C05 D-C06 D-C12 D-N01 D-N02 D-N05 D-N06 D-N07 D-N08 "
     "D-B02 D-B03 D-B04 D-B05 D-B06 D-B07",
-    "3: Combined failures and sustained load": "D-C02 D-C09 D-C10 D-C11 D-M02 D-M03 D-S03 D-L01 campaign chaos",
+    "3: Combined failures and sustained load": "D-C02 D-C09 D-C10 D-C11 D-C13 "
+    "D-M02 D-M03 D-S03 D-L01 campaign chaos",
     "4: Failures of stateful pipelines": "S-01 S-02 S-03 S-04 S-05 S-08 S-09 S-10 S-11 S-13 S-14 S-15",
 }
 # Display names for measurements whose own names are unclear outside their drill.

@@ -2,10 +2,8 @@
 
 The coordinator is the leader in odd repetitions, and a follower in even ones. The failover must complete during the
 hang. Afterwards, the coordinator must return to its duties without a restart."""
-from tests.drills.rig import HANG_S
 from tests.drills.stall_rig import StallRig
 from tests.harness.preload import HungDisk
-from tests.harness.process import wait_until
 
 ABOUT = {
     "id": "D-C12",
@@ -17,20 +15,13 @@ ABOUT = {
 }
 
 
-def make_leader(cluster, coordinator):
-    def is_leader():
-        coordinator.api.post("leader", {"node_id": coordinator.id})
-        return cluster.leader() is coordinator
-
-    wait_until(is_leader, HANG_S, f"{coordinator.name} to lead", every=0.2)
-
-
-def wait_workers_at(cluster, coordinator):
-    def have_returned():
-        workers = coordinator.api.get("workers?consistency=strong").json["workers"]
-        return all((w["status"], w["coordinator"]) == ("ready", coordinator.id) for w in workers)
-
-    wait_until(have_returned, HANG_S, f"all workers to connect to {coordinator.name}", every=0.1)
+def restart_workers(rig, home):
+    """Saves the minute for which the workers would avoid their home coordinator."""
+    home.wait_responding("/readyz")
+    for worker in rig.cluster.workers:
+        worker.process.terminate()
+        worker.start()
+        rig.wait_in_sync()
 
 
 def run(drill):
@@ -40,9 +31,9 @@ def run(drill):
     rig.share_coordinator_list()
     with rig:
         rig.callback(disk.release)
-        wait_workers_at(cluster, victim)
+        rig.wait_workers_at(victim)
         for number in drill.repeat():
-            make_leader(cluster, victim if number % 2 == 1 else cluster.coordinators[1])
+            rig.make_leader(victim if number % 2 == 1 else cluster.coordinators[1])
             rig.wait_in_sync()
             rig.pause()
             disk.hang()
@@ -51,5 +42,7 @@ def run(drill):
             drill.confirm_fault("hung disk", disk.blocked_syncs() > 0)
             disk.release()
             victim.is_stalled = False
-            wait_workers_at(cluster, victim)
+            if drill.is_quick:
+                restart_workers(rig, victim)
+            rig.wait_workers_at(victim)
         rig.gate_results()
