@@ -345,7 +345,8 @@ def build(run):
             traffic.run_for(1)
             for worker in cluster.workers[2:]:
                 worker.start()
-            cluster.wait_workers_ready()
+            for worker in cluster.workers:
+                e2e.wait_stable(cluster, worker.name)
             response = cluster.api().post("rebalance")
             assert response.status == 200, response
             cluster.wait_migrations()

@@ -78,9 +78,21 @@ def post_once(cluster, path, body):
     return cluster.post(path, body, headers={"idempotency-key": f"e2e-{os.urandom(8).hex()}"})
 
 
+def wait_stable(cluster, worker):
+    """Waits until the worker with this name is ready and not flapping. After three short connections in a row, a worker
+    is refused as the target of a migration until it has stayed connected for 5 s."""
+
+    def is_stable():
+        state = cluster.api().get(f"workers/{worker}").json
+        return state["status"] == "ready" and not state["flapping"]
+
+    wait_until(is_stable, what=f"{worker} to be stable")
+
+
 def move(cluster, pipeline, worker):
     """Migrates a pipeline to `worker` and waits until it is running there."""
     if owners(cluster)[pipeline] != worker:
+        wait_stable(cluster, worker)
         response = post_once(cluster, f"pipelines/{pipeline}/migrate", {"target_worker_id": worker})
         assert response.status in (200, 202), response
         wait_until(lambda: cluster.placements()[pipeline] == (worker, "Running"), what=f"{pipeline} on {worker}")
