@@ -133,6 +133,12 @@ class Bench:
         placement = self.wait_in_sync()[0]
         return self.cluster.worker(placement["worker_id"]), self.cluster.worker(placement["standby"]["worker_id"])
 
+    def has_role(self, worker):
+        """Returns True if the worker is the primary or the in-sync standby of the first pipeline."""
+        placement = self.placements()[0]
+        standby = placement["standby"] or {}
+        return worker.id in (placement["worker_id"], standby.get("in_sync") and standby["worker_id"])
+
     def results_after_ms(self, fault_time):
         """Returns the ms from `fault_time` until the first result of an event that was sent after the fault took
         effect."""
@@ -145,7 +151,8 @@ class Bench:
         victim, start_time = self.pair()[role], time.monotonic_ns()
         (victim.process.kill if is_killed else victim.process.freeze)()
         pause_ms = self.results_after_ms(start_time)
-        assert victim.process.is_frozen or not victim.is_alive(), "the injected fault had no effect"
+        # The fault alone must cost the victim its role. The kill below would hide a freeze that had no effect.
+        wait_until(lambda: not self.has_role(victim), TIMEOUT_S, f"{victim.id} to lose its role", every=0.05)
         victim.process.kill()
         victim.process.is_frozen = False
         self.wait_in_sync()
