@@ -147,6 +147,7 @@ def test_only_the_tag_of_this_version_has_release_notes():
     version = re.search(r"^## (\d\S+)", (ROOT / "CHANGELOG.md").read_text(), re.M)[1]
     notes = run(ROOT / "deploy/release-notes", f"v{version}")
     assert notes.strip() and "\n## " not in notes
+    assert run(ROOT / "deploy/release-notes", "") == notes  # A rehearsal on a branch has no tag.
     wrong = subprocess.run([ROOT / "deploy/release-notes", "v0.0.1"], capture_output=True, text=True)
     assert wrong.returncode == 1 and "does not match" in wrong.stderr
 
