@@ -102,7 +102,7 @@ def test_each_alert_has_a_runbook_in_the_standard_format():
     for name, section in sections.items():
         assert re.findall(r"^- \*\*(.+?):\*\* \S", section, re.M) == ["Impact", "First step", "Follow-up"], name
     for name, evidence in EVIDENCE.items():
-        assert name in sections and all(proof in drills or (ROOT / proof).exists() for proof in evidence.split()), name
+        assert name in sections and set(evidence.split()) <= drills, name
 
 
 def test_alert_summary_includes_the_grouping_labels():

@@ -19,6 +19,7 @@ P99_N_MIN = 300  # A p99 from fewer samples is marked as indicative.
 # The readiness page rates these kinds of gates separately. LIMIT covers times, rates, permitted duplicates and the
 # unsaved events that a crashed broker loses.
 CORRECTNESS, LIMIT = "correctness", "limit"
+LOAD_DURATION = "duration of the load"  # A drill of sustained load reports this figure, in seconds.
 
 
 class Drill:

@@ -1,6 +1,7 @@
 """Inject faults from the other scenarios in random order under continuous load. The cluster must recover from each."""
 import time
 
+from tests.drills.drill import LOAD_DURATION
 from tests.drills.filter_rig import FilterRig
 from tests.drills.scenarios import (
     b01_graceful_broker_restart,
@@ -83,5 +84,6 @@ def run(drill):
         drill.log(
             f"expected {result['expected']}, received {result['received']}, lost {len(result['lost'])}, duplicates {len(result['duplicates'])}"
         )
+    drill.figure(LOAD_DURATION, drill.duration or DURATION_S, "s")
     for name, values in drill.samples.items():
         drill.figure(f"{name}, worst of {len(values)}", max(values), "")

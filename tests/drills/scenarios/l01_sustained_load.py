@@ -1,6 +1,7 @@
 """D-L01: Run at full load without faults, as a baseline for the other drills.
 
 The leader must not change, no pipeline may move and no descriptors may leak. Memory use is reported."""
+from tests.drills.drill import LOAD_DURATION
 from tests.drills.filter_rig import FilterRig
 
 ABOUT = {"id": "D-L01", "title": "Sustained load", "n": 60, "quick": 0}
@@ -26,6 +27,7 @@ def run(drill):
         for _ in drill.repeat():
             inject_fault(drill, rig)
         rig.settle(duplicates_max=0, duplicates_mean_max=0)
+    drill.figure(LOAD_DURATION, drill.n * PERIOD_S, "s")
     drill.gate("leader changes", sum(drill.samples.pop("leader_changes")), 0, "", n=drill.n)
     drill.gate_samples("silence_ms")
     drill.figure_samples("worker_rss_mib", "MiB")

@@ -11,7 +11,7 @@ import pytest
 
 from bench import standby
 from tests.drills import readiness, report
-from tests.drills.drill import LIMIT, Drill
+from tests.drills.drill import LIMIT, LOAD_DURATION, Drill
 from tests.drills.scenarios import state
 from tests.harness.cluster import binary
 from tests.harness.process import ROOT, Process
@@ -52,7 +52,7 @@ def test_readiness_page_is_up_to_date():
 
 def test_readme_quotes_the_takeover_times_of_the_readiness_page():
     rows = readiness.rows_of(readiness.PAGE.read_text())
-    figures = re.compile(r"(?P<p50>[\d.]+) / (?P<p99>[\d.]+) / [\d.]+ ms \| (?P<n>\d+) ")
+    figures = re.compile(r"(?P<p50>[\d.]+) / (?P<p99>[\d.]+) / [\d.]+ ms \(limit: .*?\) \| (?P<n>\d+) ")
     kill, freeze = figures.search(rows["S-01"]), figures.search(rows["S-03"])
     quote = (
         f"{kill['p50']} ms if it is killed (p99 {kill['p99']} ms in {kill['n']} kills), "
@@ -111,16 +111,16 @@ def finished_drill(name="D-W01", lost=0, n=300, duplicates=0, problem=None):
 
 @pytest.mark.parametrize(
     "samples, shown",
-    [([2, 30, 30], "30 / 30 / 30 ms"), ([2, 2], "2.0 / 2.0 / 2.0 ms (n = 2)"), ([2], "2.0 ms (n = 1)")],
+    [([2, 30, 30], "30 / 30 / 30 ms ("), ([2, 2], "2.0 / 2.0 / 2.0 ms (n = 2, "), ([2], "2.0 ms (n = 1, ")],
 )
-def test_a_duration_shows_its_variant_and_its_number_of_samples(publication, samples, shown):
+def test_a_duration_shows_its_variant_its_number_of_samples_and_its_limits(publication, samples, shown):
     name = "elsewhere_ms, partitioned from broker"
     drill = Drill({"id": "D-N06", "title": "Partition"}, 3, 7)
     drill.confirm_fault("partition", True)
     drill.samples[name] = samples
-    drill.gate_samples(name, p99=250)
+    drill.gate_samples(name, p50=40, max=250)
     rows = publication.add(publication.save_report([drill]))
-    assert f"| failover, partitioned from broker {shown} | 3 |" in rows["D-N06"]
+    assert f"| failover, partitioned from broker {shown}limit: p50 ≤ 40 ms and max ≤ 250 ms) | 3 |" in rows["D-N06"]
 
 
 def test_a_permitted_loss_is_shown(publication):
@@ -128,7 +128,39 @@ def test_a_permitted_loss_is_shown(publication):
     drill.confirm_fault("queue overflow", True)
     drill.gate("lost", 1200, float("inf"), "events", n=5000, is_exact=True)
     rows = publication.add(publication.save_report([drill]))
-    assert "| 1,200 of 5,000 events lost | 3 |" in rows["D-B04"]
+    assert ", with expected loss | not checked | 1,200 of 5,000 events lost | 3 |" in rows["D-B04"]
+    assert "| `D-B04` (expected loss), " in publication.page.read_text()
+
+
+def test_the_notes_explain_each_expected_loss():
+    explained = readiness.rows_of((ROOT / "docs/operations/readiness-notes.md").read_text())
+    marked = {i for i, row in readiness.rows_of(readiness.PAGE.read_text()).items() if "expected loss" in row}
+    assert set(explained) == marked == readiness.EXPECTED_LOSSES
+
+
+def test_sustained_load_shows_its_duration_and_its_other_limits(publication):
+    drill = Drill({"id": "D-L01", "title": "Sustained load"}, 300, 7)
+    drill.confirm_fault("nothing", True)
+    drill.figure(LOAD_DURATION, 5400.0, "s")
+    drill.gate("wrong results", 0, 0, "", is_exact=True)
+    drill.gate("leader changes", 0, 0, "")
+    drill.gate("throughput", 1, 0.95, "", is_minimum=True)
+    rows = publication.add(publication.save_report([drill]))
+    assert "| correct | met | load for 5,400 s; limits: leader changes ≤ 0, throughput ≥ 0.95 |" in rows["D-L01"]
+
+
+def test_a_drill_without_limits_does_not_count_as_meeting_them(publication):
+    drill = Drill({"id": "D-W02", "title": "Worker crash"}, 300, 7)
+    drill.confirm_fault("SIGKILL", True)
+    rows = publication.add(publication.save_report([*map(finished_drill, ALL_DRILLS), drill]))
+    assert "| correct | none | all counts correct |" in rows["D-W02"]
+    assert "| 1: Single failures | 10 of 10 | 9 of 9 | **go** |" in publication.page.read_text()
+
+
+def test_the_page_links_each_runbook_once():
+    alerts = re.findall(r"^### (Perun\w+)", readiness.RUNBOOKS.read_text(), re.M)
+    linked = re.findall(r"\(runbooks\.md#(\w+)\)", readiness.PAGE.read_text())
+    assert sorted(linked) == sorted(alert.lower() for alert in alerts)
 
 
 def test_a_report_replaces_the_results_of_its_own_drills(publication):
@@ -139,7 +171,8 @@ def test_a_report_replaces_the_results_of_its_own_drills(publication):
     page.write_text("| `D-W02` Worker crash | correct | met | 0 of 5 events lost | 300 | load 1, perun 0.1.0 (abc) |\n")
     rows = run()
     assert (
-        "| correct | met | 0 of 1,000 events lost; failover 1.0 / 1.0 / 1.0 ms | 300 |" in rows["D-W01"]
+        "| correct | met | 0 of 1,000 events lost; failover 1.0 / 1.0 / 1.0 ms (limit: p99 ≤ 250 ms) | 300 |"
+        in rows["D-W01"]
         and "0 of 5 events lost" in rows["D-W02"]
     )
     assert "These results are from perun 0.1.0 and perun 0.2.0.\n" in page.read_text()
