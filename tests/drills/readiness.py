@@ -106,7 +106,7 @@ exceed the guarantees on purpose, and cause an [expected loss](readiness-notes.m
 FAILURES = """
 ## Results by failure
 
-Each failure links to its runbook, which explains the impact, the diagnosis and the recovery.
+Each failure links to its runbook.
 
 | Failure | Drills | Result |
 |---|---|---|
@@ -117,10 +117,9 @@ RESULTS = """
 - Durations are given as median / 99th percentile / maximum, and n is the number of samples if it differs from the
   repetitions.
 - A row shows at most two durations with their limits. If these have no limit, it shows the drill's other limits.
-  Duplicates are counted per pipeline and fault. The drill's own report has all measurements and limits.
+  Duplicates are counted per pipeline and fault.
 - Some drills use longer failure detection timeouts than the defaults.
-- A short run has fewer repetitions than the drill specifies, or uses quick mode. Quick mode checks
-  event counts but not time limits. A short run does not count as meeting the limits.
+- A short run has fewer repetitions than the drill specifies, or uses quick mode. Its limits are not rated.
 - "not proven" means that the drill could not trigger the failure. "aborted" means that it stopped with an error.
 - Load is the machine's load average at the end of the run. If it exceeds the number of cores, the durations mainly
   reflect the overloaded machine.
