@@ -7,6 +7,8 @@
 /* After this many attempts the delay doubles each time, to allow for slow disks and CPUs. */
 #define ATTEMPTS_BEFORE_BACKOFF 4u
 #define ATTEMPTS_MAX 10u
+/* The attempts also end after this many terms. Each further term would queue another write on a slow disk. */
+#define TERMS_MAX 3u
 /* The election timeout must cover this many synced writes. The candidate and a voter need one each. The rest is a
  * margin for competing candidates. */
 #define ELECTION_WRITES 8u
@@ -68,6 +70,7 @@ static void on_attempt_timer(uv_timer_t *timer)
     struct failover *f = container_of(timer, struct failover, timer);
     const struct core *core = f->core;
     if (core->state == RAFT_LEADER || (core->leader != 0 && core->leader != f->gone_id)) return; /* A new leader. */
+    if (core->term >= f->gone_term + TERMS_MAX) return;
     bool has_just_voted = core->term > f->gone_term && f->attempts == 0;
     if (!has_just_voted) core_campaign(f->core);
     if (++f->attempts < ATTEMPTS_MAX) schedule(f, retry_delay_ms(f));

@@ -7,7 +7,7 @@
  * When the leader's process exits, each follower takes two steps:
  * 1. It clears its current leader without requesting votes. A follower that still has a leader would refuse to vote.
  * 2. It waits briefly for the other followers to detect the exit, adds a delay based on its rank to avoid split votes,
- *    and requests pre-votes. It retries with backoff, then falls back to the normal timers.
+ *    and requests pre-votes. It retries with backoff for a few terms, then falls back to the normal timers.
  *
  * A follower also clears its leader on a pre-vote request if the base election timeout has elapsed, even if its
  * randomized timeout has not (section 9.6). This speeds up failover from a hung leader. */
