@@ -1,5 +1,6 @@
 /* LD_PRELOAD library that sets the wall clock back by CLOCK_BACK_S seconds while the file named by CLOCK_BACK_TRIGGER
- * exists. CLOCK_BACK_MONOTONIC selects the monotonic clock instead. */
+ * exists. If that is a symbolic link, its target gives the seconds. CLOCK_BACK_MONOTONIC selects the monotonic clock
+ * instead. */
 #include <dlfcn.h>
 #include <stdlib.h>
 #include <time.h>
@@ -13,6 +14,11 @@ int clock_gettime(clockid_t clock, struct timespec *now)
     int is_selected = getenv("CLOCK_BACK_MONOTONIC") == NULL
                           ? clock == CLOCK_REALTIME
                           : clock == CLOCK_MONOTONIC || clock == CLOCK_MONOTONIC_COARSE;
-    if (is_selected && access(getenv("CLOCK_BACK_TRIGGER"), F_OK) == 0) now->tv_sec -= atol(getenv("CLOCK_BACK_S"));
+    if (!is_selected) return rc;
+    char seconds[32] = "";
+    if (readlink(getenv("CLOCK_BACK_TRIGGER"), seconds, sizeof seconds - 1) > 0)
+        now->tv_sec -= atol(seconds);
+    else if (access(getenv("CLOCK_BACK_TRIGGER"), F_OK) == 0)
+        now->tv_sec -= atol(getenv("CLOCK_BACK_S"));
     return rc;
 }

@@ -3,6 +3,7 @@ import pathlib
 import random
 import subprocess
 import tempfile
+import time
 
 FOLDER = pathlib.Path(__file__).parent
 SECTOR_BYTES = 512
@@ -125,6 +126,13 @@ def rewindable_clock(trigger, seconds):
         "CLOCK_BACK_TRIGGER": str(trigger),
         "CLOCK_BACK_S": str(seconds),
     }
+
+
+def set_clock(trigger, unix_s):
+    """Steps the wall clock of a rewindable_clock() environment into the second `unix_s`."""
+    draft = trigger.with_suffix(".new")
+    draft.symlink_to(str(int(time.time()) - unix_s))
+    draft.rename(trigger)
 
 
 def skipped_time(trigger, seconds):

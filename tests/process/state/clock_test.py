@@ -9,9 +9,9 @@ import pytest
 
 from tests.harness.cluster import Cluster
 from tests.harness.load import new_client
-from tests.harness.preload import rewindable_clock
+from tests.harness.preload import rewindable_clock, set_clock
 from tests.harness.process import wait_until
-from tests.harness.stateful import placement_of, wait_in_sync, wait_moved
+from tests.harness.stateful import placement_field, placement_of, wait_in_sync, wait_moved
 
 ECHO = """stream In = R.from(mq, topic: "in"%s)
 stream Echo = In.emit(n, at: to_int(now())).to(mq, topic: "out/echo", qos: 1)
@@ -135,6 +135,58 @@ def test_clock_steps_keep_windows_and_timeouts_running_across_a_takeover(tmp_pat
         assert hours_ahead(5) == [0, 0]
         assert "by_ms=-7" in standby.process.wait_line("clock_stepped")
         assert device.outputs("off") == []
+
+
+def schedule(name, topic=None):
+    """Returns a rule that sends a command at 06:00. With `topic`, it also counts the inputs of each day."""
+    source = f"""stream Daily = timer(1d, at: "06:00")
+        .to(mq, topic: "out/{name}", payload: {{at: to_int(event_time())}}, expires: 10m)\n"""
+    counts = f"""stream N = R.from(mq, topic: "{topic}").window(1d).aggregate(n: count(), at: to_int(window_end()))
+        .emit(rule: "{name}", n, at).to(mq, topic: "out/n")\n"""
+    return source + counts * bool(topic)
+
+
+def test_rules_without_inputs_follow_clock_steps(tmp_path):
+    trigger, day_s, lead_s = tmp_path / "clock", 86400, 5
+    six_s = int(time.time()) // day_s * day_s + 6 * 3600
+    rules = {"p": schedule("p"), "a": schedule("a", "in") + ECHO % "", "b": schedule("b", "in")}
+    set_clock(trigger, six_s - 7200)
+    with Cluster(coordinators=1, workers=2, env=rewindable_clock(trigger, 0)) as cluster:
+        cluster.add_mqtt_connector()
+        cluster.deploy("g", rules)
+        cluster.wait_standbys("g")
+        feeds = placement_field(cluster, "feed_id")
+        assert feeds["a"] == feeds["b"] != feeds["p"]
+        device, expected = Device(cluster.broker), []
+
+        def step_before_six(day):
+            set_clock(trigger, six_s + day * day_s - lead_s)
+            expected.append({"at": (six_s + day * day_s) * 1000})
+            wait_until(lambda: all(len(device.outputs(name)) >= len(expected) for name in rules), 30, "the commands")
+            assert all(device.outputs(name) == expected for name in rules)
+
+        def read_journals():
+            return {path: path.read_bytes() for path in cluster.folder.rglob("*.journal")}
+
+        def are_journals_idle():
+            before = read_journals()
+            time.sleep(2)  # The clock is checked twice meanwhile.
+            return before and read_journals() == before
+
+        with contextlib.closing(device):
+            device.send(1)
+            step_before_six(day=1)
+            step_before_six(day=0)
+            wait_until(are_journals_idle, 30, "the journals to stay unchanged")
+            cluster.wait_standbys("g")
+            primary = cluster.worker(placement_of(cluster)[0])
+            assert (metric(primary, "clock_steps_total"), metric(primary, "state_diverged_total")) == (2, 0)
+            set_clock(trigger, six_s + day_s + 7200)  # The primary or the standby skips the command of that day.
+            primary.kill()
+            wait_until(lambda: primary.id not in {w for w, _ in cluster.placements().values()}, 30, "the takeover")
+            cluster.wait_running()
+            step_before_six(day=2)
+            assert sorted((o["rule"], o["n"]) for o in device.outputs("n")) == [("a", 1), ("b", 1)]
 
 
 @pytest.mark.parametrize("client", ["native", "paho"])

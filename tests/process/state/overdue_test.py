@@ -121,6 +121,21 @@ def test_a_window_that_a_clock_step_closes_is_not_overdue(tmp_path, step_s):
         device.wait("fresh", "window")
 
 
+def test_a_timer_that_was_due_by_the_old_clock_expires_by_the_new_one(tmp_path):
+    trigger, step_ms = tmp_path / "step", 7_200_000
+    with running(program({"timer": "timer(200ms)"}), env=rewindable_clock(trigger, -step_ms // 1000)) as made:
+        _, worker, device = made
+        device.wait("fresh", "timer")
+        worker.process.freeze()
+        trigger.touch()
+        stale = range(now_ms() + 200, now_ms() + step_ms // 2)
+        time.sleep(2)
+        worker.process.thaw()
+        wait_until(lambda: any(o["at"] >= stale.stop for o in device.outputs("fresh")), 60, "a new output")
+        assert any(o["at"] in stale for o in device.outputs("all"))
+        assert [o for o in device.outputs("fresh") if o["at"] in stale] == []
+
+
 def test_a_jump_of_the_watermark_expires_nothing():
     with running(program({"window": "In.window(1m).aggregate(c: count())"}, source=", time: ts")) as (_, _, device):
         device.send(1, ts=now_ms() - 3_600_000)

@@ -17,5 +17,7 @@ struct slice { /* The work of a runner between two yields. */
 bool channel_can_take(void *self);
 void channel_on_batch_end(void *self);
 void runner_batch_end(struct runner *runner);
+/* Applies a clock step or the end of a listening period. Logs nothing if there is neither. */
+void runner_check_clock(struct runner *runner);
 void runner_advance_soon(struct runner *runner); /* Advances the clock even if no timer is due. */
 void runner_resume_inputs(struct runner *runner); /* Call when backpressure may have ended. */

@@ -39,10 +39,9 @@ static void record_idle_time(struct runner *runner, uint64_t now_ms)
 static void on_ping_timer(uv_timer_t *timer)
 {
     struct runner *runner = timer->data;
-    uint64_t now_ms = clock_monotonic_ms(), next_ms = UINT64_MAX, records = runner->feed->time.records;
+    uint64_t now_ms = clock_monotonic_ms(), next_ms = UINT64_MAX;
     if (runner_is_closing(runner)) return;
-    (void)timekeeping_read(runner);
-    if (runner->feed->time.records != records) runner_batch_end(runner);
+    runner_check_clock(runner);
     EACH_READER (member, runner->feed) record_idle_time(member->runner, now_ms);
     for (uint32_t i = 0; i < runner->channels_count; i++) {
         struct channel_data *data = runner->channels[i]->data;

@@ -18,6 +18,7 @@
 #include "worker/runtime/sessions/channel.h"
 
 #define PAUSE_LOG_INTERVAL_MS 60000u
+#define STEP_AGE_MS_MAX 1000u /* Only a stall separates two readings by more. Its timers must not be skipped. */
 
 /* ---- Records ---- */
 static void submit(struct runner *runner, struct input_record record)
@@ -86,6 +87,15 @@ static void read_clocks(uint64_t *monotonic_ms, uint64_t *wall_ms)
     } while (clock_monotonic_ms() - *monotonic_ms > LIMIT_CLOCK_STEP_MS / 10);
 }
 
+/* Dates the step back to the previous reading, so that the timers since then follow the new clock. Otherwise a timer
+ * would fire at a time that the clock never reached, or be skipped although the clock has passed through its time. */
+static void submit_step(struct runner *runner, uint64_t expected_ms, uint64_t wall_ms, uint64_t elapsed_ms)
+{
+    uint64_t age_ms = elapsed_ms < STEP_AGE_MS_MAX ? elapsed_ms : STEP_AGE_MS_MAX;
+    submit(runner, (struct input_record){
+                       .kind = INPUT_CLOCK_STEP, .position.offset = expected_ms - age_ms, .number = wall_ms - age_ms});
+}
+
 uint64_t timekeeping_peek(const struct runner *runner)
 {
     return runner->feed->time.wall_ms + (clock_monotonic_ms() - runner->feed->time.monotonic_ms);
@@ -110,11 +120,11 @@ uint64_t timekeeping_read(struct runner *runner)
         if (monotonic_ms > listening->until_ms) listening->observed = PIPELINE_NOT_LISTENING;
         update_listening(runner->channels[i]);
     }
+    uint64_t elapsed_ms = monotonic_ms - time->monotonic_ms;
     time->monotonic_ms = monotonic_ms;
     time->wall_ms = wall_ms;
     if (imaxabs((int64_t)(wall_ms - expected_ms)) > LIMIT_CLOCK_STEP_MS)
-        submit(runner,
-               (struct input_record){.kind = INPUT_CLOCK_STEP, .position.offset = expected_ms, .number = wall_ms});
+        submit_step(runner, expected_ms, wall_ms, elapsed_ms);
     return wall_ms;
 }
 
