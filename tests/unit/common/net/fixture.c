@@ -2,6 +2,7 @@
 #include "tests/unit/common/net/fixture.h"
 
 #include <stdlib.h>
+#include <unistd.h>
 
 #include "common/base/mem.h"
 
@@ -182,11 +183,13 @@ void reply_free(struct reply *reply)
 /* ---- Name lookups ---- */
 static _Atomic bool are_lookups_paused;
 static _Atomic unsigned paused_lookups;
+static _Atomic pid_t lookup_thread;
 
 __typeof__(uv_getaddrinfo) __real_uv_getaddrinfo, __wrap_uv_getaddrinfo;
 int __wrap_uv_getaddrinfo(uv_loop_t *loop, uv_getaddrinfo_t *request, uv_getaddrinfo_cb done, const char *host,
                           const char *service, const struct addrinfo *hints)
 {
+    lookup_thread = gettid();
     if (are_lookups_paused) {
         paused_lookups++;
         while (are_lookups_paused) uv_sleep(1);
@@ -198,6 +201,11 @@ int __wrap_uv_getaddrinfo(uv_loop_t *loop, uv_getaddrinfo_t *request, uv_getaddr
 void fixture_pause_lookups(bool is_paused)
 {
     are_lookups_paused = is_paused;
+}
+
+pid_t fixture_lookup_thread(void)
+{
+    return lookup_thread;
 }
 
 unsigned fixture_paused_lookups(void)

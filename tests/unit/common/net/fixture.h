@@ -53,3 +53,4 @@ void reply_free(struct reply *reply);
 /* While lookups are paused, each name lookup blocks its thread. */
 void fixture_pause_lookups(bool is_paused);
 unsigned fixture_paused_lookups(void); /* Returns the number of blocked lookups. */
+pid_t fixture_lookup_thread(void); /* Returns the id of the thread that started the latest lookup. */

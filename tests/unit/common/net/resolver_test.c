@@ -2,7 +2,9 @@
 #include "common/net/resolver.h"
 
 #include <arpa/inet.h>
+#include <signal.h>
 #include <sys/resource.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include "tests/unit/common/net/fixture.h"
@@ -82,6 +84,56 @@ TEST(a_cancel_ends_only_a_lookup_that_waits_for_a_thread)
         CHECK_INT(answers[i].calls, 1);
         CHECK_INT(answers[i].status, &answers[i] == canceled ? UV_ECANCELED : 0);
     }
+}
+
+/* Returns the id of the thread that resolved the name, or 0 after a failure. */
+static pid_t look_up(void)
+{
+    struct answer answer = {0};
+    uv_loop_t loop;
+    INVARIANT(uv_loop_init(&loop) == 0);
+    (void)resolver_start(&loop, "localhost", AF_INET, on_done, &answer);
+    finish_loop(&loop);
+    return answer.status == 0 ? fixture_lookup_thread() : 0;
+}
+
+TEST(consecutive_lookups_use_the_same_thread_even_if_others_are_idle)
+{
+    struct answer answers[RESOLVER_THREADS_MAX] = {0};
+    pid_t first = look_up();
+    uv_loop_t loop;
+    INVARIANT(first != 0 && uv_loop_init(&loop) == 0);
+    fixture_pause_lookups(true);
+    for (size_t i = 0; i < ARRAY_COUNT(answers); i++)
+        (void)resolver_start(&loop, "localhost", AF_INET, on_done, &answers[i]);
+    bool has_all_threads = loop_until(&loop, are_all_threads_paused, NULL, TEST_TIMEOUT_MS);
+    fixture_pause_lookups(false);
+    finish_loop(&loop);
+    CHECK(has_all_threads);
+    for (unsigned i = 0; i < 2 * RESOLVER_THREADS_MAX; i++) CHECK_INT(look_up(), first);
+}
+
+TEST(a_forked_child_starts_its_own_thread_which_receives_no_signals)
+{
+    int status = 0;
+    CHECK(look_up() != 0);
+    sighandler_t before = signal(SIGCHLD, SIG_DFL); /* Another test may have left it ignored. */
+    pid_t child = fork();
+    if (child == 0) {
+        sigset_t signals;
+        (void)alarm(TEST_TIMEOUT_MS / 1000);
+        if (look_up() == 0) _exit(1);
+        /* The signal ends the process unless all threads block it. */
+        (void)sigemptyset(&signals);
+        (void)sigaddset(&signals, SIGUSR2);
+        (void)pthread_sigmask(SIG_BLOCK, &signals, NULL);
+        (void)kill(getpid(), SIGUSR2);
+        _exit(0);
+    }
+    pid_t ended = waitpid(child, &status, 0);
+    (void)signal(SIGCHLD, before);
+    CHECK_INT(ended, child);
+    CHECK_INT(status, 0);
 }
 
 TEST(a_lookup_needs_only_one_free_descriptor)
