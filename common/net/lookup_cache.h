@@ -1,5 +1,5 @@
-/* Keeps the answers of slow name lookups briefly, so that they serve the retry of a caller that has timed out. An
- * expired answer is never used, even if DNS is unavailable. Times are monotonic. Pure, and not thread-safe. */
+/* Keeps the answers of slow name lookups briefly, so that they serve the retry of a caller that has timed out. A new
+ * caller never gets an expired answer, even if DNS is unavailable. Times are monotonic. Pure, and not thread-safe. */
 #pragma once
 
 #include "common/base/bytes.h"
@@ -19,5 +19,7 @@ struct lookup_timing {
 /* Records a successful lookup, and frees the expired answers. `addresses` is opaque, and is copied. */
 void lookup_cache_record(struct lookup_cache *cache, const char *name, struct bytes addresses,
                          struct lookup_timing timing, uint64_t now_ms);
-/* Appends the cached addresses of `name` to *out. Returns false if there are none. */
-bool lookup_cache_find(const struct lookup_cache *cache, const char *name, uint64_t now_ms, struct bytes_buffer *out);
+/* Appends the cached addresses of `name` to *out. Returns false if there are none. An answer that arrived after
+ * `since_ms`, when the caller started to wait, is as fresh as its own would be and counts too. */
+bool lookup_cache_find(const struct lookup_cache *cache, const char *name, uint64_t since_ms, uint64_t now_ms,
+                       struct bytes_buffer *out);

@@ -2,6 +2,7 @@
 #include "common/net/lookup_cache.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 
 #include "tests/unit/test.h"
 
@@ -15,14 +16,16 @@ static void record(struct lookup_cache *cache, const char *name, const char *add
 static bool has(const struct lookup_cache *cache, const char *name, const char *addresses, uint64_t now_ms)
 {
     OWNED(bytes_buffer) found = {0};
-    return lookup_cache_find(cache, name, now_ms, &found) && strcmp((const char *)found.data, addresses) == 0;
+    return lookup_cache_find(cache, name, now_ms, now_ms, &found) && strcmp((const char *)found.data, addresses) == 0;
 }
 
-/* A fast lookup after all answers have expired empties the cache. */
+/* A lookup after all answers have expired leaves only its own answer in the cache. */
 static void lookup_cache_free(struct lookup_cache *cache)
 {
     record(cache, "other", "", UINT32_MAX, UINT32_MAX);
-    INVARIANT(cache->answers.count == 0);
+    INVARIANT(cache->answers.count == 1);
+    free(map_remove_cstr(&cache->answers, "other"));
+    map_free(&cache->answers);
 }
 
 static uint64_t cached_ms(uint64_t took_ms, struct lookup_timing timing)
@@ -55,6 +58,17 @@ TEST(a_fast_answer_replaces_the_cached_addresses_and_keeps_their_expiry)
     record(&cache, "broker", "new", 990, 1010);
     CHECK(has(&cache, "broker", "new", 3999));
     CHECK(!has(&cache, "broker", "new", 4000));
+}
+
+TEST(a_fast_answer_serves_only_the_callers_that_were_already_waiting)
+{
+    OWNED(lookup_cache) cache = {0};
+    OWNED(bytes_buffer) found = {0};
+    record(&cache, "broker", "a", 0, 60);
+    record(&cache, "database", "b", 0, 200);
+    CHECK(!lookup_cache_find(&cache, "broker", 60, 250, &found));
+    CHECK(lookup_cache_find(&cache, "broker", 1, 250, &found));
+    CHECK_STR((const char *)found.data, "a");
 }
 
 TEST(many_names_are_cached_with_all_their_addresses)
