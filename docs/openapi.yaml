@@ -1356,6 +1356,7 @@ schemas:
       id: string
       address: [string, "null"]
       error: string
+      error_code: string
       clock_offset_ms: number
       clock_error_ms: integer
       certificate_expires_ms: integer
@@ -1363,9 +1364,11 @@ schemas:
       disk_free_bytes: integer
       log_damaged: boolean
     optional:
-      [error, clock_offset_ms, clock_error_ms, certificate_expires_ms, client_certificates, disk_free_bytes, log_damaged]
+      [error, error_code, clock_offset_ms, clock_error_ms, certificate_expires_ms, client_certificates, disk_free_bytes,
+       log_damaged]
     describe:
       error: Replaces the measurements if the node did not respond within 3 s.
+      error_code: Present with the value `ERR_LOOKUP_TIMEOUT` if the lookup of the node's host name timed out.
       clock_offset_ms: How far the node's clock is ahead of this coordinator's, within `clock_error_ms`.
       certificate_expires_ms: The Unix time at which the node's first TLS certificate expires.
       client_certificates: Up to 100 certificates that have expired or expire within 30 days.

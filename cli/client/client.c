@@ -19,7 +19,7 @@
 
 struct pending { /* State of a request in flight. */
     bool is_done;
-    int error;
+    int error, cause;
     const char *error_detail; /* Static string that describes the error, or NULL. */
     struct client_response response;
 };
@@ -88,6 +88,7 @@ static void on_done(void *arg, const struct http_response *response)
 {
     struct pending *pending = arg;
     pending->error = response->error;
+    pending->cause = response->cause;
     pending->error_detail = response->error_detail;
     pending->response.status = response->status;
     pending->response.body = mem_strndup(response->body.data, response->body.length);
@@ -136,7 +137,7 @@ static int call_server(struct client *client, size_t server, enum http_method me
     int rc = net_loop_run_until(client->loop, &pending.is_done, timeout_ms + 5000ull);
     INVARIANT(rc == 0); /* The request has its own, shorter timeout. */
     if (pending.error != 0) {
-        bool may_be_tls = pending.error != ERR_INVALID && !text_is(text_of(pending.error_detail), URL_LOOKUP_TIMEOUT);
+        bool may_be_tls = pending.error != ERR_INVALID && pending.cause != ERR_LOOKUP_TIMEOUT;
         if (pending.error_detail != NULL)
             fprintf(client->errors, "perun: %s: %s%s\n", client->options->servers.items[server], pending.error_detail,
                     may_be_tls ? "; check --tls-ca-cert and --tls-client-cert" : "");

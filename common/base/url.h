@@ -10,8 +10,6 @@
 
 #define URL_HOST_BYTES 256
 #define URL_USER_BYTES 512
-/* The reason of a timeout that ended a connection attempt before it had an address. */
-#define URL_LOOKUP_TIMEOUT "the DNS lookup of the host name timed out; check the name servers"
 
 /* Bit flags for scheme families. Each includes the TLS variant. */
 enum url_kind {

@@ -44,7 +44,7 @@ struct net_stream_target { /* Borrowed only during net_stream_open. */
 struct net_stream *net_stream_open(uv_loop_t *loop, const struct net_stream_target *target,
                                    const struct net_stream_events *events, void *self);
 bool net_stream_is_resolving(const struct net_stream *stream); /* Accepts NULL. */
-/* Returns URL_LOOKUP_TIMEOUT while the stream is resolving its host, and else `otherwise`. Both may be NULL. */
+/* Returns the text of ERR_LOOKUP_TIMEOUT while the stream is resolving, and else `otherwise`. Both may be NULL. */
 const char *net_stream_timeout_reason(const struct net_stream *stream, const char *otherwise);
 bool net_stream_has_slow_lookups(void); /* True while this process has cached the answer of a slow lookup. */
 bool net_stream_is_connected(const struct net_stream *stream); /* True once the TCP handshake has completed. */

@@ -27,6 +27,7 @@ struct websocket {
     struct bytes_buffer request; /* A client's handshake request, until the stream is open. */
     unsigned code;
     unsigned http_status;
+    int cause;
     char reason[WEBSOCKET_REASON_BYTES];
     char peer[NET_ADDRESS_BYTES];
     char local[NET_ADDRESS_BYTES];
@@ -138,6 +139,7 @@ static void on_open(void *self)
 static void on_deadline(void *self)
 {
     struct websocket *ws = self;
+    if (net_stream_is_resolving(ws->stream)) ws->cause = ERR_LOOKUP_TIMEOUT;
     if (ws->state == WS_CLOSING)
         flush_and_close(ws, ws->code, NULL); /* The peer did not respond to the Close frame. */
     else if (ws->state == WS_HANDSHAKE)
@@ -295,6 +297,11 @@ void websocket_abort(struct websocket *ws)
 void websocket_set_stall_timeout(struct websocket *ws, uint32_t stalled_ms_max)
 {
     ws->stall_timeout_ms = stalled_ms_max;
+}
+
+int websocket_close_cause(const struct websocket *ws)
+{
+    return ws->cause;
 }
 
 const char *websocket_peer(const struct websocket *ws)

@@ -44,6 +44,7 @@ void websocket_set_stall_timeout(struct websocket *socket, uint32_t stalled_ms_m
 void websocket_close(struct websocket *socket, unsigned code, const char *reason);
 /* Closes the socket without sending queued data. on_close is called asynchronously. */
 void websocket_abort(struct websocket *socket);
+int websocket_close_cause(const struct websocket *socket); /* In on_close: ERR_LOOKUP_TIMEOUT, or 0 for other causes. */
 const char *websocket_peer(const struct websocket *socket); /* Returns the remote IP address. */
 const char *websocket_local_address(const struct websocket *socket); /* Returns the local IP address. */
 size_t websocket_unsent_bytes(const struct websocket *socket);

@@ -43,8 +43,7 @@ static void on_message(void *self, struct websocket *websocket UNUSED, struct te
     agent_step(agent, event);
 }
 
-static void on_close(void *self, struct websocket *websocket UNUSED, unsigned code, unsigned http_status,
-                     const char *reason)
+static void on_close(void *self, struct websocket *websocket, unsigned code, unsigned http_status, const char *reason)
 {
     struct agent_socket *socket = self;
     struct agent *agent = socket->agent;
@@ -56,10 +55,12 @@ static void on_close(void *self, struct websocket *websocket UNUSED, unsigned co
     }
     free(socket);
     if (link != 0)
-        agent_step(
-            agent,
-            (struct session_event){
-                .kind = SESSION_LINK_CLOSED, .link = link, .code = code, .http_status = http_status, .reason = reason});
+        agent_step(agent, (struct session_event){.kind = SESSION_LINK_CLOSED,
+                                                 .link = link,
+                                                 .code = code,
+                                                 .http_status = http_status,
+                                                 .cause = websocket_close_cause(websocket),
+                                                 .reason = reason});
     agent_free_if_idle(agent);
 }
 

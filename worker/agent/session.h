@@ -33,7 +33,7 @@ void session_free(struct session *session);
     X(START, "start") /* The first event, passed exactly once. */ \
     X(TICK, "tick") /* The time from session_wakeup_ms was reached. */ \
     X(LINK_OPENED, "opened") /* A WebSocket opened (link). */ \
-    X(LINK_CLOSED, "closed") /* A WebSocket closed or failed to open (link, code, http_status, reason). */ \
+    X(LINK_CLOSED, "closed") /* A WebSocket closed or failed to open (link, code, http_status, cause, reason). */ \
     X(FRAME, "frame") /* A message arrived (link, frame). */ \
     X(NOISE, "noise") /* An unparsable message arrived, which still proves liveness (link). */ \
     X(REGISTERED, "registered") /* Registration ended (http_status, error_code, reason, incarnation, welcome). */ \
@@ -57,6 +57,7 @@ struct session_event { /* All pointers are borrowed for the duration of session_
     uint32_t link;
     unsigned code; /* WebSocket close code. */
     unsigned http_status; /* 0 if no response was received. */
+    int cause; /* ERR_LOOKUP_TIMEOUT or 0. */
     const char *reason; /* May be NULL. */
     const char *error_code; /* The `code` field of an error response, or NULL. */
     uint64_t incarnation; /* The incarnation from a stale_incarnation error, or 0. */

@@ -38,7 +38,7 @@ const char *transfer_error(const struct transfer *transfer, CURLcode result)
     libcurl.curl_easy_getinfo(transfer->handle, CURLINFO_OS_ERRNO, &os_error);
     if (result == CURLE_COULDNT_CONNECT && os_error != 0) return uv_strerror(uv_translate_sys_error((int)os_error));
     if (result == CURLE_OPERATION_TIMEDOUT)
-        return strstr(transfer->error, "Resolving timed out") != NULL ? URL_LOOKUP_TIMEOUT : "no response";
+        return strstr(transfer->error, "Resolving timed out") != NULL ? err_text(ERR_LOOKUP_TIMEOUT) : "no response";
     if (result == CURLE_UNSUPPORTED_PROTOCOL || result == CURLE_OK) return "the response is not HTTP";
     return transfer->error[0] != '\0' ? transfer->error : libcurl.curl_easy_strerror(result);
 }

@@ -13,7 +13,6 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
-#include "common/base/url.h"
 #include "worker/connectors/mqtt/options.h"
 #include "worker/connectors/mqtt/shared_ops.h"
 
@@ -174,7 +173,8 @@ static const char *timeout_reason(const struct mqtt_loader *loader, const char *
     const struct connection_class *class = loader->connection->class;
     if (loader->phase != LOADER_CONNECTING) return if_connected;
     if (class->is_resolving == NULL) return "the broker or a name server did not respond in time";
-    return class->is_resolving(loader->connection) ? URL_LOOKUP_TIMEOUT : "the broker did not respond in time";
+    return class->is_resolving(loader->connection) ? err_text(ERR_LOOKUP_TIMEOUT)
+                                                   : "the broker did not respond in time";
 }
 
 static void check_progress(struct mqtt_loader *loader)
