@@ -4,8 +4,10 @@ import subprocess
 
 from tests.harness.cluster import Cluster, Coordinator, binary
 from tests.harness.http import Api
+from tests.harness.peer_call import peer_post
 from tests.harness.process import free_port, wait_until
 
+SECRET = "a secret of more than sixteen characters"
 SPEC = {"connector_type": "mqtt", "params": {"host": "h"}}
 
 
@@ -142,14 +144,29 @@ def test_each_coordinator_rejoins_after_losing_its_disk():
             )
 
 
-def test_founding_coordinator_can_rejoin_after_losing_its_disk():
-    with Cluster(coordinators=1, workers=0, broker=False) as cluster:
+def test_founding_coordinator_is_advised_to_rejoin_only_after_losing_its_disk(tmp_path):
+    (tmp_path / "secret").write_text(SECRET)
+    flags = ["--cluster-secret-file", tmp_path / "secret"]
+    with Cluster(coordinators=1, workers=0, broker=False, coordinator_flags=flags) as cluster:
         first = cluster.coordinators[0]
+        first.process.terminate()  # Its snapshot now has one member.
+        first.start()
         for number in (2, 3):
-            add_coordinator(cluster, number, "--join", first.url).start()
+            add_coordinator(cluster, number, "--join", first.url, *flags).start()
             wait_until(lambda: voters(first) == set(range(1, number + 1)), 30, f"{number} voters")
         write(cluster, "kept")
+
+        # Without the others, the restarted coordinator cannot apply its log before the gossip arrives.
+        for coordinator in cluster.coordinators:
+            coordinator.kill()
+        first.start()
+        assert peer_post(first.port, SECRET, "/internal/v1/gossip", {"node": 2}) == {}
+        for coordinator in cluster.coordinators[1:]:
+            coordinator.start()
+        wait_until(lambda: connector_names(first) == {"kept"}, 30, "the first coordinator to catch up")
         first.kill()
+        assert not [line for line in first.process.lines if "move its data directory away" in line]
+
         shutil.rmtree(first.data_dir)
         first.start()  # With its original flags, the coordinator forms a new single-node cluster.
         first.process.wait_line("start it with --join http://", 30)
