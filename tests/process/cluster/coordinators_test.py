@@ -8,6 +8,7 @@ import subprocess
 from tests.harness.cluster import Cluster, binary
 from tests.harness.preload import slow_disk
 from tests.harness.process import free_port, wait_until
+from tests.harness.site import Site, rule
 
 # Long Raft timeouts prevent spurious elections on a busy machine.
 SLOW_ELECTIONS = ["--raft-heartbeat-ms", "200", "--raft-election-ms", "20000"]
@@ -186,3 +187,21 @@ def test_reads_without_a_leader_are_marked_stale():
         cluster.coordinators[1].start()
         cluster.wait_leader()
         assert perun("get", "workers").returncode == 0 and "stale_since" not in survivor.api.get("workers").json
+
+
+def test_counters_reach_the_other_coordinators_while_one_does_not_respond():
+    """If each round waited for the frozen coordinator, these updates would take two minutes."""
+    with Cluster(coordinators=3, workers=1) as cluster, Site(cluster) as site:
+        cluster.add_mqtt_connector()
+        cluster.deploy("g", {"a": rule("a")})
+        frozen, observer = sorted(cluster.coordinators[1:], key=lambda c: c is cluster.leader())
+        seen = set()
+
+        def has_seen_updates():
+            site.publish(1)
+            seen.update(row["events_in"] for row in observer.api.get("metrics").json["pipelines"])
+            return len(seen) > 6
+
+        frozen.process.freeze()
+        wait_until(has_seen_updates, 60, "six updates of the counter", every=0.2)
+        frozen.process.thaw()
