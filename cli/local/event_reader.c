@@ -82,6 +82,8 @@ static int decode_binary(struct event_reader *reader, struct recorded_event *eve
 {
     const char *written = event->payload.data;
     bool is_valid = payload_text_decode(&event->payload, &reader->arena);
+    if (is_valid && event->payload.data != written && !reader->input.is_time_scan)
+        missing_fields_scan(reader->input.missing, event->payload);
     if (is_valid && (event->topic.length > 0 || event->payload.data == written)) return 0;
     report_line(reader, event->line,
                 is_valid ? "a binary payload needs a topic, as in >in/a hex:00ff" : PAYLOAD_TEXT_USAGE);

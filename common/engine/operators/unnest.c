@@ -136,8 +136,10 @@ bool pipeline_has_foreign_element(const struct pipeline *p)
     return p->partition.has_foreign_element;
 }
 
-static void run_element(struct pipeline *p, struct stage *stage, struct event *event)
+static void run_element(struct pipeline *p, struct stage *stage, struct event *event, uint32_t inherited_count)
 {
+    for (uint32_t i = inherited_count; UNLIKELY(p->options.on_unnested_field != NULL) && i < event->fields_count; i++)
+        p->options.on_unnested_field(p->options.self, event->fields[i].key);
     int64_t now_ms = p->vm.now_ms, window_end_ms = p->current.window_end_ms;
     bool has_time = stage->op->element_time == NULL || assign_time(p, stage, event);
     bool is_passed = stage_passes_event(p, stage);
@@ -211,7 +213,7 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
         bool is_null = value_is_null(elements != NULL ? elements[i] : members[i].value);
         struct fields base = is_null ? without(work, inherited, &TEXT("value"), 1) : inherited;
         if (!work->is_interrupted && combine(work, base, element, &event))
-            run_element(p, stage, &event);
+            run_element(p, stage, &event, base.count);
         else if (work->is_interrupted)
             (void)stage_mark_event(p, stage, key);
     }

@@ -1,5 +1,6 @@
 """Tests `perun check`, `simulate`, `run` and `test` with real files, pipes, terminals and signals."""
 import errno
+import gzip
 import http.server
 import json
 import os
@@ -440,6 +441,32 @@ stream Loop = E{2} as r .within(1m).emit(total: sum(r.celsius), oldest: r[0].cel
             tmp_path, events + b'{"event_type":"E","devcie":1,"unit":1,"stat":1,"celcius":1}\n', program=program
         ).stderr
     )
+
+
+@pytest.mark.parametrize(
+    "source, operators, payload, missing",
+    [
+        ("", '.unnest(values).where(key != "x")', b'{"values": {"a": 1}}', []),
+        ("", '.unnest(values).where(key != "x")', b'{"values": {}}', []),
+        ("", '.unnest(values).where(kye != "x")', b'{"values": {"a": 1}}', ["`kye`"]),
+        ("", '.unnest(values).where(key != "x")', b'{"values": [1]}', ["`key`"]),
+        ("", '.where(key != "x")', b'{"values": {"a": 1}}', ["`key`"]),
+        ("", ".unnest([{level: t}]).where(level > 0 or levle > 0)", b'{"t": 1}', ["`levle`"]),
+        ("", ".where(level > 0)", b"hex:" + b'{"level": 1}'.hex().encode(), []),
+        (
+            ', format: "value", compression: "gzip"',
+            ".unnest(value).where(level > 0)",
+            b"hex:" + gzip.compress(b'[{"level": 1}]', mtime=0).hex().encode(),
+            [],
+        ),
+    ],
+)
+def test_simulate_knows_the_fields_that_the_input_text_does_not_show(tmp_path, source, operators, payload, missing):
+    program = f'connector mq = mqtt(host: "x")\nstream S = E.from(mq, topic: "in"{source}){operators}\n'
+    for flags in [], ["--restart-every", "1"]:
+        result = simulate(tmp_path, b">in " + payload + b"\n", *flags, program=program)
+        assert summary(result)["events"] == 1
+        assert re.findall("no event contains (.*); check", result.stderr.decode()) == missing
 
 
 def test_simulate_does_not_expect_the_columns_of_a_file_in_events(tmp_path):
