@@ -90,6 +90,13 @@ def test_the_tutorial_works_as_documented(tmp_path):
                 reader.database.sql(block)
             else:
                 reader.save(re.findall(r"`(site/[\w.-]+)`", before)[-1], block)
+
+        # The two rules have equal settings, so doctor gives only the missing step, and that step suffices.
+        reader.type("perun doctor -o json", '…"fix":"to join the pipelines, give them the same feed name as…')
+        pipelines = [{"name": name, "source_file": f"{name}.vpl", "feed": "all"} for name in ("too-hot", "averages")]
+        (tmp_path / "site/group.yaml").write_text(yaml.safe_dump({"name": "site", "pipelines": pipelines}))
+        reader.type("perun apply site --allow-duplicates", "…")
+        reader.type("perun doctor -o json | grep -c not_shared || true", "0")
         assert reader.site.terminate() == 0
 
 
