@@ -3,6 +3,7 @@
 
 #include "cli/core/input.h"
 #include "common/base/mem.h"
+#include "common/vpl/syntax/expand.h"
 #include "common/vpl/syntax/lexer.h"
 #include "common/vpl/syntax/secrets.h"
 
@@ -134,6 +135,23 @@ bool deployed_find_group(const struct deployed *deployed, struct part *rule, con
     return is_found;
 }
 
+/* ---- Connectors ---- */
+
+/* True if the token starts `from(` or `to(`. It must not be the last token. */
+static bool starts_clause(const struct token *t)
+{
+    return t[1].kind == TOKEN_PAREN_OPEN && (text_is(t->text, "from") || text_is(t->text, "to"));
+}
+
+void deployed_list_connectors(struct map *out, const struct deployed_pipeline *pipeline)
+{
+    struct front front = {.source = text_of(pipeline->source), .options = &(struct vpl_options){0}};
+    if (expand_source(&front))
+        for (const struct token *t = lexer_run(&front).items; t->kind != TOKEN_END; t++)
+            if (starts_clause(t)) (void)map_put(out, t[2].text, out);
+    arena_free(&front.arena);
+}
+
 /* ---- Duplicates ---- */
 
 /* Appends a program's connector declarations, and the connector and topic of each source and sink. Most edits of a rule
@@ -144,7 +162,7 @@ static void append_endpoints(struct text_builder *out, const char *source)
     struct tokens tokens = lexer_run(&front);
     for (const struct token *t = tokens.items; t->kind != TOKEN_END; t++) {
         bool is_declaration = t->starts_line && text_is(t->text, "connector");
-        bool is_clause = t[1].kind == TOKEN_PAREN_OPEN && (text_is(t->text, "from") || text_is(t->text, "to"));
+        bool is_clause = starts_clause(t);
         if (!is_declaration && !is_clause) continue;
         for (const struct token *part = t; part->kind != TOKEN_END && part->kind != TOKEN_PAREN_CLOSE; part++) {
             text_append_format(out, "%.*s\n", TEXT_ARGS(part->text));

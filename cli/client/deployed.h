@@ -38,6 +38,8 @@ bool deployed_find_group(const struct deployed *deployed, struct part *rule, con
                          struct text_builder *group);
 /* True if the masked program `source` has the same connectors and topics as the pipeline. */
 bool deployed_has_endpoints_of(const struct deployed_pipeline *pipeline, const char *source);
+/* Adds the names of the connectors that the pipeline's sources and sinks use to the set `out`. */
+void deployed_list_connectors(struct map *out, const struct deployed_pipeline *pipeline);
 /* Defers a new rule of `group` if it already runs as another pipeline. `source` is its masked program. */
 void deployed_refuse_duplicate(const struct deployed *deployed, const char *group, struct part *rule,
                                const char *source);

@@ -3,24 +3,9 @@
 
 #include "cli/client/colocation.h"
 #include "cli/client/deployed.h"
-#include "cli/client/machine.h"
 #include "cli/local/deployed_program.h"
-#include "common/base/mem.h"
 #include "common/base/tzdata.h"
-#include "common/base/url.h"
 #include "common/catalog/connector_params.h"
-
-/* `item` is a host, a host with a port, or a URL. */
-static bool is_loopback_item(struct text item)
-{
-    struct text host = colocation_host_of(item);
-    if (text_starts_with(host, "/")) return true; /* A path names a Unix socket. */
-    char *copy = mem_strndup(host.data, host.length), *canonical = machine_parse_address(copy);
-    bool is_loopback = text_is(host, "0.0.0.0") || (canonical != NULL && url_host_is_loopback(canonical));
-    free(copy);
-    free(canonical);
-    return is_loopback;
-}
 
 static bool is_loopback_param(struct text type, const struct program_param *param)
 {
@@ -32,7 +17,7 @@ static bool is_loopback_param(struct text type, const struct program_param *para
     for (bool has_more = is_address; has_more;) {
         has_more = text_cut(rest, ',', &item, &rest);
         while (text_starts_with(item, "[\"") || text_starts_with(item, "\"")) item.data++, item.length--;
-        if (is_loopback_item(item)) return true;
+        if (colocation_is_loopback(item)) return true;
     }
     return false;
 }

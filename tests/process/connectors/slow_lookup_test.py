@@ -127,9 +127,19 @@ def test_doctor_waits_for_silent_name_servers_only_once(delay):
         delay.write_text("3")
         doctor = run_cli(cluster, "doctor", "-o", "json", "--server", cluster.peer_urls[0])
         delay.unlink()
-    assert doctor.stderr.count("no response for") == 1 and "not all connectors were checked" in doctor.stderr
-    findings = json.loads(doctor.stdout)["findings"]
-    assert [f["subjects"] for f in findings if f["kind"] == "server_on_member"] == [["local"]]
+        assert doctor.stderr.count("no response for") == 1 and "not all connectors were checked" in doctor.stderr
+        findings = json.loads(doctor.stdout)["findings"]
+        assert [f["subjects"] for f in findings if f["kind"] == "server_on_member"] == [["local"]]
+
+        # The check for loopback addresses looks up the workers first, and the other check must not wait again.
+        cluster.deploy("g", {"p": rule("p", source="local", sink="local")})
+        far = Worker(cluster, "w2", cluster.coordinators[0], ["--advertise-address", "http://w2.dead.test:9"]).start()
+        cluster.workers.append(far)
+        wait_until(lambda: "w2" in cluster.worker_states(), what="the second worker")
+        delay.write_text("3")
+        doctor = run_cli(cluster, "doctor", "-o", "json", "--server", cluster.peer_urls[0])
+        delay.unlink()
+    assert doctor.stderr.count("no response for") == 1 and "loopback_server" in doctor.stdout
 
 
 @pytest.mark.parametrize("kind, address", [("nats", "servers"), ("kafka", "brokers")])

@@ -8,16 +8,18 @@ from tests.harness.certificates import create_ca, openssl
 from tests.harness.cluster import Cluster, binary
 from tests.harness.filters import deploy_filters, filter_program
 from tests.harness.load import Source
-from tests.harness.preload import rewindable_clock
+from tests.harness.preload import rewindable_clock, slow_lookup
 from tests.harness.process import TIMEOUT_S_MIN, ROOT, Process, free_port, on_small_disk, wait_until
+from tests.harness.site import rule
 from tests.process.cluster.audit_test import VIEWER, keyed_cluster
 from tests.process.cluster.tls_test import folder  # noqa: F401 (pytest fixture)
 
 WINDOW = 'stream W = SensorReading.from(mq, topic: "in/0").window(50).aggregate(n: count()).to(mq, topic: "out")\n'
 
 
-def doctor(urls, *flags, key=None):
+def doctor(urls, *flags, key=None, env=None):
     env = {
+        **(env or {}),
         "PERUN_SERVER": ",".join(urls),
         "PATH": "/usr/bin:/bin",
         "PERUN_TIMEOUT": "60",
@@ -59,6 +61,67 @@ def test_host_with_a_worker_and_the_quorum_is_reported():
         moved.flags = [*moved.flags, "--advertise-address", f"http://localhost:{moved.port}"]
         moved.start()
         assert wait_for(cluster.peer_urls, "standby_with_quorum")[1]["standby_with_quorum"]["subjects"] == ["w1"]
+
+
+def test_loopback_connectors_are_reported_if_their_rules_can_move(tmp_path):
+    delay = tmp_path / "delay"
+    with keyed_cluster(tmp_path, coordinators=1, workers=3, env=slow_lookup(delay)) as cluster:
+        first, second, third = cluster.workers
+
+        def move(worker, host, *labels):
+            worker.process.terminate()
+            worker.flags = [*worker.flags, "--advertise-address", f"http://{host}:{worker.port}", *labels]
+            worker.start()
+            wait_until(lambda: host in cluster.api().get(f"workers/{worker.id}").json["address"], what="the address")
+
+        def examine():
+            """Returns the reported connectors with their rules, the number of requested specs, and the warnings."""
+            route = {"route": "/api/v1/cluster/pipeline-groups/{id}/history"}
+            before = cluster.coordinators[0].metric("perun_http_requests_total", **route)
+            result = doctor(cluster.peer_urls, "-o", "json", key=VIEWER, env=cluster.env)
+            found = [f for f in json.loads(result.stdout)["findings"] if f["kind"] == "loopback_server"]
+            assert all(f["level"] == "warning" for f in found)
+            requests = cluster.coordinators[0].metric("perun_http_requests_total", **route) - before
+            return {name: f["cause"] for f in found for name in f["subjects"]}, requests, result.stderr
+
+        def declared(name, url):
+            return f'connector {name} = http(url: "{url}")\nstream T = timer(1h).to({name})'
+
+        for name in "mq", "line1", "pinned", "spread", "unused", "shadowed":
+            cluster.add_mqtt_connector(name)
+        cluster.add_mqtt_connector("remote", host="broker.test")
+        pipelines = {
+            "a": {"source": rule("a", sink="remote")},
+            "hook": {"source": 'connector idle = http(url: "http://localhost/")\n' + declared("hook", "http://[::1]/")},
+            "loop": {"source": 'for n in 1..2:\n    stream T{n} = timer(1h).to(line{n}, topic: "t")\n'},
+            "own": {"source": declared("shadowed", "http://web.test/")},
+            "pinned": {"source": rule("p", source="pinned", sink="pinned"), "worker_selector": {"hall": "1"}},
+            "spread": {"source": rule("s", source="remote", sink="spread"), "worker_selector": {"site": "x"}},
+        }
+        for group, members in ("g", pipelines), ("h", {"b": {"source": rule("b")}}):
+            spec = {"pipelines": [{"name": name, **fields} for name, fields in members.items()]}
+            cluster.api().put(f"pipeline-groups/{group}?wait=0&skip_check=true", spec).require_success()
+
+        move(first, "localhost", "--label", "hall=1", "--label", "site=x")
+        move(second, "alias.test", "--label", "hall=1")
+        assert examine() == ({}, 0, "")
+
+        move(third, "far.dead.test", "--label", "site=x")
+        expected = {
+            "mq": "used by g/a",
+            "hook": "used by g/hook",
+            "line1": "used by g/loop",
+            "spread": "used by g/spread",
+        }
+        assert examine()[:2] == (expected, 1)
+
+        # The warning is most needed when the rules have already moved.
+        first.kill()
+        second.kill()
+        wait_until(
+            lambda: "ready" not in map(cluster.worker_states().get, ("w1", "w2")), what="the loss of the workers"
+        )
+        assert examine()[0] == expected
 
 
 def test_healthy_cluster_has_no_findings_and_each_node_failure_adds_one():
