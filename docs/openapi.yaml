@@ -1368,7 +1368,7 @@ schemas:
        log_damaged]
     describe:
       error: Replaces the measurements if the node did not respond within 3 s.
-      error_code: Present with the value `ERR_LOOKUP_TIMEOUT` if the lookup of the node's host name timed out.
+      error_code: Present with the value `lookup_timeout` if the lookup of the node's host name timed out.
       clock_offset_ms: How far the node's clock is ahead of this coordinator's, within `clock_error_ms`.
       certificate_expires_ms: The Unix time at which the node's first TLS certificate expires.
       client_certificates: Up to 100 certificates that have expired or expire within 30 days.

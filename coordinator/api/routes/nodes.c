@@ -60,7 +60,7 @@ static void put_node(const struct target *target, const struct http_response *re
                         response->error_detail != NULL ? response->error_detail
                         : response->error != 0         ? err_text(response->error)
                                                        : "unexpected response, possibly from another version");
-    if (response->cause != 0) json_field_cstr(w, "error_code", err_name(response->cause));
+    if (response->cause == ERR_LOOKUP_TIMEOUT) json_field_cstr(w, "error_code", "lookup_timeout");
     json_end_object(w);
     json_free(health);
 }

@@ -97,10 +97,7 @@ def test_slow_lookups_are_reported_also_while_their_answers_are_cached(tmp_path)
         delay.write_text("1000")
         code, found, skipped = findings(cluster.peer_urls)
         assert (code, "slow_lookups" in found, skipped) == (1, True, [])
-        assert [node.get("error_code") for node in cluster.api().get("nodes").json["nodes"]] == [
-            None,
-            "ERR_LOOKUP_TIMEOUT",
-        ]
+        assert [node.get("error_code") for node in cluster.api().get("nodes").json["nodes"]] == [None, "lookup_timeout"]
         delay.write_text("2")
         wait_until(lambda: cluster.api().get("nodes").json.get("slow_lookups"), 60, "a cached answer")
         wait_for(cluster.peer_urls, "slow_lookups")
