@@ -54,6 +54,7 @@ def test_release_of_rest_workers_is_logged_once():
     with Cluster(coordinators=3, workers=0, broker=False, coordinator_flags=["--heartbeat-timeout", "600"]) as cluster:
         survivor, *others = cluster.coordinators
         assert [survivor.api.post("workers/register", worker).status for _ in range(2)] == [201, 201]
+        assert survivor.metric("perun_cluster_worker_sessions") == 1
         for coordinator in others:
             coordinator.kill()
         survivor.process.wait_line(" workers_released ", 60)
