@@ -16,7 +16,6 @@ static bool is_loopback_param(struct text type, const struct program_param *para
                                        text_is(param->name, "servers") || text_is(param->name, "brokers"));
     for (bool has_more = is_address; has_more;) {
         has_more = text_cut(rest, ',', &item, &rest);
-        while (text_starts_with(item, "[\"") || text_starts_with(item, "\"")) item.data++, item.length--;
         if (colocation_is_loopback(item)) return true;
     }
     return false;
