@@ -35,7 +35,7 @@ struct client {
     char stale_since[32];
     uint64_t stale_at_ms; /* Monotonic time of the first stale response, or 0 if the last response was current. */
     uint64_t wait_until_ms; /* Monotonic deadline of --wait, or 0 if the last write request covered the whole wait. */
-    uint64_t dns_silent_until_ms; /* Monotonic time until which colocation.h resolves no host names. */
+    uint64_t dns_silent_until_ms; /* Monotonic time until which colocation.c skips name lookups. */
     const char *passphrase; /* Passphrase that encrypts a backup with secrets, or NULL. Borrowed. */
     struct http_header precondition; /* Sent with each request unless its name is NULL. Borrowed. */
     FILE *errors; /* Stream for error messages. This is stderr unless a command captures the messages. */

@@ -20,6 +20,6 @@ struct lookup_timing {
 void lookup_cache_record(struct lookup_cache *cache, const char *name, struct bytes addresses,
                          struct lookup_timing timing, uint64_t now_ms);
 /* Appends the cached addresses of `name` to *out. Returns false if there are none. An answer that arrived after
- * `since_ms`, when the caller started to wait, is as fresh as its own would be and counts too. */
+ * `since_ms`, when the caller started to wait, is used even if it has expired. */
 bool lookup_cache_find(const struct lookup_cache *cache, const char *name, uint64_t since_ms, uint64_t now_ms,
                        struct bytes_buffer *out);

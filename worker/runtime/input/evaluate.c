@@ -194,7 +194,8 @@ static void on_clock_step(struct runner *runner, enum input_kind kind, int64_t s
 static void apply_time(struct runner *runner, const struct input_record *record)
 {
     int64_t step_ms = 0;
-    /* The outputs of timers that were due before a step must not get their expiry from the new clock. */
+    /* An output's age counts from logged_ms. Timers that were due before a step therefore fire before logged_ms takes
+     * the new time, or their outputs would look fresh after a step forward. */
     if (record->kind == INPUT_CLOCK_STEP && pipeline_due_ms(runner->pipeline) <= (int64_t)record->position.offset)
         advance(runner, record->position.offset);
     runner->data->logged_ms = record->number;
