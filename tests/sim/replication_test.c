@@ -99,6 +99,46 @@ TEST(frozen_leader_is_replaced_and_steps_down_when_resumed)
     sim_free(sim);
 }
 
+/* Kills the leader. Only `candidate` can win the election, because `voter` lacks an entry. The voter grants the
+ * pre-vote, and then needs `sync_ms` to store its vote. */
+static void start_slow_election(struct sim *sim, char candidate[3], char voter[3], uint64_t sync_ms)
+{
+    INVARIANT(sim_run_until(sim, is_caught_up, sim, 3000));
+    uint32_t first = sim_leader(sim);
+    char leader[] = {'c', (char)('0' + first), '\0'};
+    (void)snprintf(candidate, 3, "c%u", 1 + first % 3);
+    (void)snprintf(voter, 3, "c%u", 1 + (first + 1) % 3);
+    sim_run_ms(sim, 1000);
+    sim_partition(sim, leader, voter);
+    INVARIANT(sim_counter_add(sim, first, 1, NULL, NULL) == 0);
+    sim_run_ms(sim, 100);
+    sim_slow_disk(sim, voter, SIM_FOREVER_MS, sync_ms);
+    sim_kill(sim, leader);
+}
+
+TEST(election_backoff_ends_when_a_voter_reconnects)
+{
+    for (uint64_t away_ms = 62000; away_ms < 80000; away_ms += 4000) {
+        char candidate[3], voter[3];
+        /* The candidate closes the voter's silent connection, and keeps its own. */
+        struct sim *sim = sim_new(&(struct sim_options){.coordinators = 3, .seed = 3});
+        start_slow_election(sim, candidate, voter, away_ms);
+        CHECK_INT(sim_run_until_leader(sim, away_ms - 100), 0);
+        CHECK(sim_run_until_leader(sim, 2000) != 0);
+        sim_free(sim);
+
+        /* Only the candidate's connection breaks. */
+        sim = sim_new(&(struct sim_options){.coordinators = 3, .seed = 3});
+        start_slow_election(sim, candidate, voter, 2000);
+        sim_run_ms(sim, 1000);
+        sim_block_port(sim, candidate, voter, 9101, true);
+        CHECK_INT(sim_run_until_leader(sim, away_ms), 0);
+        sim_heal_all(sim);
+        CHECK(sim_run_until_leader(sim, 2000) != 0);
+        sim_free(sim);
+    }
+}
+
 static void random_fault(struct sim *sim)
 {
     char name[] = {'c', (char)('1' + rng_below(sim_rng(sim), 3)), '\0'};
