@@ -27,6 +27,7 @@ struct doctor {
     bool is_brief; /* The findings about failover are omitted. */
     bool is_monitoring; /* See doctor_monitor. */
     bool is_exposed; /* The API is reachable from other hosts. */
+    bool has_slow_lookups; /* The coordinator's name lookups are slow or time out. */
     struct client *client;
     struct map findings; /* Maps level, problem and cause to an owned struct finding. */
     struct client_response conditions;

@@ -131,7 +131,7 @@ def test_doctor_waits_for_silent_name_servers_only_once(delay):
         findings = json.loads(doctor.stdout)["findings"]
         assert [f["subjects"] for f in findings if f["kind"] == "server_on_member"] == [["local"]]
 
-        # The check for loopback addresses looks up the workers first, and the other check must not wait again.
+        # Without DNS, it is unknown whether the workers share a machine.
         cluster.deploy("g", {"p": rule("p", source="local", sink="local")})
         far = Worker(cluster, "w2", cluster.coordinators[0], ["--advertise-address", "http://w2.dead.test:9"]).start()
         cluster.workers.append(far)
@@ -139,7 +139,8 @@ def test_doctor_waits_for_silent_name_servers_only_once(delay):
         delay.write_text("3")
         doctor = run_cli(cluster, "doctor", "-o", "json", "--server", cluster.peer_urls[0])
         delay.unlink()
-    assert doctor.stderr.count("no response for") == 1 and "loopback_server" in doctor.stdout
+    assert doctor.stderr.count("no response for") == 1 and "loopback_server" not in doctor.stdout
+    assert "loopback addresses, because name lookups are slow" in json.loads(doctor.stdout)["skipped"]
 
 
 @pytest.mark.parametrize("kind, address", [("nats", "servers"), ("kafka", "brokers")])
