@@ -230,6 +230,18 @@ void pipeline_step_clock(struct pipeline *p, uint64_t from_ms, uint64_t to_ms)
     limit_outages(p);
 }
 
+uint64_t pipeline_first_missed_timer_ms(const struct pipeline *p, uint64_t from_ms, uint64_t to_ms)
+{
+    int64_t first_ms = 0;
+    for (uint32_t i = 0; p->event_time == NULL && i < p->stages.stateful_count; i++) {
+        const struct stage *stage = p->stages.stateful[i];
+        if (stage->class != &timer_class) continue;
+        int64_t last_ms = period_start(&stage->op->period, period_end(&stage->op->period, (int64_t)to_ms), 1);
+        if (last_ms > (int64_t)from_ms && (first_ms == 0 || last_ms < first_ms)) first_ms = last_ms;
+    }
+    return (uint64_t)first_ms;
+}
+
 int64_t pipeline_restart(struct pipeline *p, uint64_t now_ms)
 {
     struct watermark *w = &p->watermark;

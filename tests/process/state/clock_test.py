@@ -180,13 +180,52 @@ def test_rules_without_inputs_follow_clock_steps(tmp_path):
             wait_until(are_journals_idle, 30, "the journals to stay unchanged")
             cluster.wait_standbys("g")
             primary = cluster.worker(placement_of(cluster)[0])
-            assert (metric(primary, "clock_steps_total"), metric(primary, "state_diverged_total")) == (2, 0)
-            set_clock(trigger, six_s + day_s + 7200)  # The primary or the standby skips the command of that day.
+            # The first step jumps over 06:00, so it takes two records.
+            assert (metric(primary, "clock_steps_total"), metric(primary, "state_diverged_total")) == (3, 0)
+            set_clock(trigger, six_s + day_s + 7200)  # The command of that day has expired.
             primary.kill()
             wait_until(lambda: primary.id not in {w for w, _ in cluster.placements().values()}, 30, "the takeover")
             cluster.wait_running()
             step_before_six(day=2)
             assert sorted((o["rule"], o["n"]) for o in device.outputs("n")) == [("a", 1), ("b", 1)]
+
+
+def test_a_step_over_a_schedule_sends_the_commands_that_have_not_expired(tmp_path):
+    trigger, day_s = tmp_path / "clock", 86400
+    six_s = int(time.time()) // day_s * day_s + 6 * 3600
+    rule = "".join(
+        f"""stream {name} = timer(1d, at: "{at}")
+            .to(mq, topic: "out/p", payload: {{at: to_int(event_time())}}{expires})\n"""
+        for name, at, expires in [("Late", "06:02", ""), ("Fresh", "06:00", ", expires: 10m")]
+    )
+    set_clock(trigger, six_s - 7200)
+    with Cluster(coordinators=1, workers=2, env=rewindable_clock(trigger, 0)) as cluster:
+        cluster.add_mqtt_connector()
+        cluster.deploy("g", {"p": rule})
+        cluster.wait_standbys("g")
+        expected = []
+        with contextlib.closing(Device(cluster.broker)) as device:
+
+            def expect(*added_s):
+                expected.extend({"at": (six_s + at_s) * 1000} for at_s in added_s)
+                wait_until(lambda: len(device.outputs("p")) >= len(expected), 30, "the commands")
+                assert device.outputs("p") == expected
+
+            set_clock(trigger, six_s + 180)
+            expect(0, 120)
+            set_clock(trigger, six_s + 3 * day_s + 7200)
+            expect(3 * day_s + 120)
+            primary = cluster.worker(placement_of(cluster)[0])
+            assert metric(primary, "state_diverged_total") == 0
+            primary.process.terminate()
+            wait_until(lambda: placement_of(cluster)[0] != primary.id, 30, "the takeover")
+            cluster.wait_running()
+            set_clock(trigger, six_s + 4 * day_s + 180)
+            expect(4 * day_s, 4 * day_s + 120)
+            cluster.api().post("pipeline-groups/g/pause").require_success()
+            set_clock(trigger, six_s + 5 * day_s + 180)
+            cluster.api().post("pipeline-groups/g/resume").require_success()
+            expect(5 * day_s, 5 * day_s + 120)
 
 
 @pytest.mark.parametrize("client", ["native", "paho"])

@@ -87,13 +87,24 @@ static void read_clocks(uint64_t *monotonic_ms, uint64_t *wall_ms)
     } while (clock_monotonic_ms() - *monotonic_ms > LIMIT_CLOCK_STEP_MS / 10);
 }
 
-/* Dates the step back to the previous reading, so that the timers since then follow the new clock. Otherwise a timer
- * would fire at a time that the clock never reached, or be skipped although the clock has passed through its time. */
-static void submit_step(struct runner *runner, uint64_t expected_ms, uint64_t wall_ms, uint64_t elapsed_ms)
+static bool has_inputs(const struct runner *runner)
 {
-    uint64_t age_ms = elapsed_ms < STEP_AGE_MS_MAX ? elapsed_ms : STEP_AGE_MS_MAX;
-    submit(runner, (struct input_record){
-                       .kind = INPUT_CLOCK_STEP, .position.offset = expected_ms - age_ms, .number = wall_ms - age_ms});
+    for (uint32_t i = 0; i < runner->channels_count; i++)
+        if (runner->channels[i]->has_inputs) return true;
+    return false;
+}
+
+/* A pipeline without inputs must not lose its schedule to a step forward. Such a step is split at the last time of each
+ * timer that it jumps over. The timer then fires between two records, and `expires` decides whether it is too late. */
+static void submit_step(struct runner *runner, uint64_t from_ms, uint64_t to_ms)
+{
+    uint64_t due_ms;
+    while (!has_inputs(runner) && (due_ms = pipeline_first_missed_timer_ms(runner->pipeline, from_ms, to_ms)) != 0) {
+        submit(runner,
+               (struct input_record){.kind = INPUT_CLOCK_STEP, .position.offset = from_ms, .number = due_ms - 1});
+        from_ms = due_ms;
+    }
+    submit(runner, (struct input_record){.kind = INPUT_CLOCK_STEP, .position.offset = from_ms, .number = to_ms});
 }
 
 uint64_t timekeeping_peek(const struct runner *runner)
@@ -120,11 +131,14 @@ uint64_t timekeeping_read(struct runner *runner)
         if (monotonic_ms > listening->until_ms) listening->observed = PIPELINE_NOT_LISTENING;
         update_listening(runner->channels[i]);
     }
-    uint64_t elapsed_ms = monotonic_ms - time->monotonic_ms;
+    /* A step is dated back to the previous reading, so that the timers since then follow the new clock. Otherwise a
+     * timer would fire at a time that the clock never reached, or be skipped although the clock has passed its time. */
+    uint64_t age_ms = monotonic_ms - time->monotonic_ms;
+    if (age_ms > STEP_AGE_MS_MAX) age_ms = STEP_AGE_MS_MAX;
     time->monotonic_ms = monotonic_ms;
     time->wall_ms = wall_ms;
     if (imaxabs((int64_t)(wall_ms - expected_ms)) > LIMIT_CLOCK_STEP_MS)
-        submit_step(runner, expected_ms, wall_ms, elapsed_ms);
+        submit_step(runner, expected_ms - age_ms, wall_ms - age_ms);
     return wall_ms;
 }
 
