@@ -17,7 +17,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 BASE_IMAGE = f"debian:{platform.freedesktop_os_release().get('VERSION_CODENAME')}-slim"
 IMAGE = """FROM {base}
 RUN apt-get update && apt-get satisfy -y --no-install-recommends "{depends}" \
-    systemd systemd-sysv man-db procps bash-completion mosquitto mosquitto-clients && rm -rf /var/lib/apt/lists/* /etc/dpkg/dpkg.cfg.d/*
+    systemd systemd-sysv systemd-timesyncd man-db procps bash-completion mosquitto mosquitto-clients && rm -rf /var/lib/apt/lists/* /etc/dpkg/dpkg.cfg.d/*
 CMD ["/lib/systemd/systemd"]
 """
 APT_LOCKS = ["/var/lib/apt/lists/lock", "/var/lib/dpkg/lock-frontend", "/var/cache/apt/archives/lock"]
@@ -235,6 +235,13 @@ def check_site(machine, package):
     assert count() == 6 and machine("perun", "get", "members").count("voter") == 2
     machine("systemctl", "stop", "perun-site")
     machine("systemctl", "stop", "first")
+
+    # The service waits for the time only after the commands of the installation guide.
+    assert "time-sync.target" not in show("Wants")
+    guide = (ROOT / "docs/getting-started/installation.md").read_text().split("### Machines without a battery clock")[1]
+    machine("sh", "-ec", guide.split("```")[1].removeprefix("text").replace("sudo ", ""))
+    assert "time-sync.target" in show("Wants") and "time-sync.target" in show("After")
+    assert machine("systemctl", "is-enabled", "systemd-time-wait-sync") == "enabled\n"
 
 
 @needs_engine

@@ -145,6 +145,7 @@ TESTED_BY = {
         "Deploy to a cluster": "tests/process/cli/cli_test.py",
         "Deploy a rule without a spec file": "tests/process/cli/export_test.py",
     },
+    "docs/getting-started/installation.md": {"Machines without a battery clock": "tests/package/package_test.py"},
     "docs/getting-started/tutorial.md": dict.fromkeys(
         [
             "Start a site",
