@@ -230,16 +230,27 @@ void pipeline_step_clock(struct pipeline *p, uint64_t from_ms, uint64_t to_ms)
     limit_outages(p);
 }
 
-uint64_t pipeline_first_missed_timer_ms(const struct pipeline *p, uint64_t from_ms, uint64_t to_ms)
+uint64_t pipeline_first_missed_timer_ms(const struct pipeline *p, uint64_t from_ms, uint64_t to_ms, uint64_t visited_ms)
 {
     int64_t first_ms = 0;
     for (uint32_t i = 0; p->event_time == NULL && i < p->stages.stateful_count; i++) {
         const struct stage *stage = p->stages.stateful[i];
         if (stage->class != &timer_class) continue;
-        int64_t last_ms = period_start(&stage->op->period, period_end(&stage->op->period, (int64_t)to_ms), 1);
+        int64_t next_ms = period_end(&stage->op->period, (int64_t)to_ms);
+        int64_t last_ms = period_start(&stage->op->period, next_ms, 1);
+        if (last_ms <= (int64_t)visited_ms && (int64_t)visited_ms < next_ms) continue;
         if (last_ms > (int64_t)from_ms && (first_ms == 0 || last_ms < first_ms)) first_ms = last_ms;
     }
     return (uint64_t)first_ms;
+}
+
+bool pipeline_has_operator_timers(const struct pipeline *p)
+{
+    for (uint32_t i = 0; i < p->scheduler.stages_count; i++) {
+        const struct stage *stage = p->scheduler.stages[i];
+        if (stage->class != &timer_class && !stage_expires_keys(stage) && stage->store.timers_count > 0) return true;
+    }
+    return false;
 }
 
 int64_t pipeline_restart(struct pipeline *p, uint64_t now_ms)

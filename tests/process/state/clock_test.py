@@ -228,6 +228,82 @@ def test_a_step_over_a_schedule_sends_the_commands_that_have_not_expired(tmp_pat
             expect(5 * day_s, 5 * day_s + 120)
 
 
+@contextlib.contextmanager
+def running_schedule(trigger, source, start_s, workers=2):
+    set_clock(trigger, start_s)
+    with Cluster(coordinators=1, workers=workers, env=rewindable_clock(trigger, 0)) as cluster:
+        cluster.add_mqtt_connector()
+        cluster.deploy("g", {"p": source})
+        if workers > 1:
+            cluster.wait_standbys("g")
+        with contextlib.closing(Device(cluster.broker)) as device:
+            yield cluster, cluster.worker(placement_of(cluster)[0]), device
+
+
+def step_clock(worker, trigger, to_s):
+    """Waits until the worker has applied the step."""
+    steps = metric(worker, "clock_steps_total")
+    set_clock(trigger, to_s)
+    wait_until(lambda: metric(worker, "clock_steps_total") > steps, 30, "the step")
+
+
+def days_of(device, name, count, first_s):
+    """Waits for `count` commands, and returns their days. Repeated commands are included."""
+
+    def read():
+        return [json.loads(m.payload)["at"] // 86_400_000 for m in device.messages if m.topic == f"out/{name}"]
+
+    wait_until(lambda: len(read()) >= count, 30, f"{count} commands")
+    return [day - first_s // 86400 for day in read()]
+
+
+@pytest.mark.parametrize("wait", ["delay(3s)", "window(2s).aggregate(n: count())"])
+def test_a_command_that_waits_after_a_missed_time_expires_by_the_corrected_clock(tmp_path, wait):
+    trigger, day_s = tmp_path / "clock", 86400
+    six_s = int(time.time()) // day_s * day_s + 6 * 3600
+    rule = f"""stream Daily = timer(1d, at: "06:00").{wait}
+        .to(mq, topic: "out/p", payload: {{at: to_int(now())}}, expires: 10m)"""
+    with running_schedule(trigger, rule, six_s - 7200) as (_, worker, device):
+        step_clock(worker, trigger, six_s + 6 * 3600)
+        step_clock(worker, trigger, six_s + day_s + 180)
+        assert days_of(device, "p", 1, six_s) == [1]
+        step_clock(worker, trigger, six_s + 2 * day_s + 180)
+        assert days_of(device, "p", 2, six_s) == [1, 2]
+        assert metric(worker, "state_diverged_total") == 0
+
+
+def test_a_running_delay_keeps_its_duration_in_a_step_over_a_schedule(tmp_path):
+    trigger, day_s = tmp_path / "clock", 86400
+    six_s = int(time.time()) // day_s * day_s + 6 * 3600
+    rule = schedule("on") + 'stream Off = Daily.delay(6s).to(mq, topic: "out/off", payload: {at: 0}, expires: 10m)'
+    with running_schedule(trigger, rule, six_s - 7200) as (_, worker, device):
+        step_clock(worker, trigger, six_s - 1)
+        assert days_of(device, "on", 1, six_s) == [0]
+        step_clock(worker, trigger, six_s + day_s + 7200)
+        wait_until(lambda: device.outputs("off"), 30, "the delayed command")
+
+
+@pytest.mark.parametrize("is_reboot", [False, True])
+def test_a_clock_that_returns_does_not_repeat_a_command(tmp_path, is_reboot):
+    trigger, day_s = tmp_path / "clock", 86400
+    six_s = int(time.time()) // day_s * day_s + 6 * 3600
+    with running_schedule(trigger, schedule("p"), six_s - 7200, workers=1) as (cluster, worker, device):
+        step_clock(worker, trigger, six_s + 60)
+        assert days_of(device, "p", 1, six_s) == [0]
+        if is_reboot:
+            worker.process.terminate(60)
+            set_clock(trigger, six_s - 3600)
+            worker.start()
+            worker.process.wait_line("the state was written by a clock that was ahead")
+            cluster.wait_running()
+            wait_until(lambda: metric(worker, "clock_steps_total") > 0, 30, "the step at the start")
+        else:
+            step_clock(worker, trigger, six_s - 3600)
+        step_clock(worker, trigger, six_s + 120)
+        step_clock(worker, trigger, six_s + day_s + 60)
+        assert days_of(device, "p", 2, six_s) == [0, 1]
+
+
 @pytest.mark.parametrize("client", ["native", "paho"])
 def test_idle_sources_close_windows_and_late_inputs_become_one_dead_letter(client):
     """The second connection never delivers anything, so only its pings let the watermark advance."""
