@@ -608,6 +608,14 @@ class Campaign:
             assert self.last_standby_sync() == synced, "an edit replaced the standby"
         self.is_draining = False
 
+    def rest(self):
+        yield self.options.rest
+        yield from self.verify()
+
+    def print_usage(self):
+        for node in self.nodes:
+            print(f"USAGE {self.cluster.now() / 60:6.1f} min  {node}  {self.cluster.usage(node)}", flush=True)
+
     def run(self):
         self.interleave(self.set_up())
         self.interleave(self.run_undisturbed())
@@ -616,6 +624,10 @@ class Campaign:
         while self.step < self.options.steps and self.cluster.now() < end_s:
             self.step += 1
             self.run_step()
+            if self.options.rest:
+                self.interleave(self.rest())
+            if self.options.usage:
+                self.print_usage()
         self.verify_all_keys()
         self.interleave(*[self.quiesce(pipeline) for pipeline in self.pipelines if pipeline.has_alarms])
         for pipeline in self.pipeline_named.values():

@@ -2,6 +2,7 @@
 import contextlib
 import os
 import signal
+import subprocess
 import time
 
 from tests.harness.certificates import create_ca
@@ -84,6 +85,17 @@ class ProcessCluster(contextlib.ExitStack):
 
     def process(self, node):
         return self.nodes[node].process
+
+    def usage(self, node):
+        """Describes the resources of a node. The process id shows whether the node has restarted."""
+        process = self.process(node)
+        folder = self.state_dir(node) if node in WORKERS else self.nodes[node].data_dir
+        # du fails if a file disappears meanwhile, but still prints the total.
+        disk_kib = int(subprocess.run(["du", "-sk", folder], capture_output=True, check=False).stdout.split()[0])
+        return (
+            f"pid {process.pid}  memory {process.rss_bytes() / 2**20:.1f} MiB  "
+            f"descriptors {process.fd_count()}  disk {disk_kib / 1024:.1f} MiB"
+        )
 
     def request(self, node, method, path, body):
         with contextlib.suppress(ConnectionError):
