@@ -265,6 +265,7 @@ def test_a_command_that_waits_after_a_missed_time_expires_by_the_corrected_clock
         .to(mq, topic: "out/p", payload: {{at: to_int(now())}}, expires: 10m)"""
     with running_schedule(trigger, rule, six_s - 7200) as (_, worker, device):
         step_clock(worker, trigger, six_s + 6 * 3600)
+        wait_until(lambda: metric(worker, "outputs_expired_total") == 1, 15, "the expiry")
         step_clock(worker, trigger, six_s + day_s + 180)
         assert days_of(device, "p", 1, six_s) == [1]
         step_clock(worker, trigger, six_s + 2 * day_s + 180)
