@@ -100,15 +100,13 @@ static void submit_step(struct runner *runner, uint64_t from_ms, uint64_t to_ms)
 }
 
 /* Splits a step forward at the last time of each timer() that it jumps over. The timer then fires, and `expires`
- * decides whether its output is too late. A step moves all operator timers, so it suits only those that started before
- * it. If a timer event starts one, the remaining time passes like downtime instead. */
+ * decides whether its output is too late. A further step would postpone a delay that the timer event has started, and
+ * its output would look fresh. While an operator timer is pending, the remaining time therefore passes as downtime. */
 static void step_over_schedules(struct runner *runner, uint64_t from_ms, uint64_t to_ms)
 {
     const struct pipeline *pipeline = runner->pipeline;
-    runner_advance(runner, from_ms);
-    while (!pipeline_has_operator_timers(pipeline)) {
-        uint64_t due_ms = pipeline_first_missed_timer_ms(pipeline, from_ms, to_ms, runner->data->stepped_back_from_ms);
-        if (due_ms == 0) break;
+    uint64_t visited_ms = runner->data->stepped_back_from_ms, due_ms;
+    while ((due_ms = pipeline_first_missed_timer_ms(pipeline, from_ms, to_ms, visited_ms)) != 0) {
         submit_step(runner, from_ms, due_ms - 1);
         runner_advance(runner, due_ms);
         if (pipeline_has_operator_timers(pipeline)) {
@@ -146,6 +144,8 @@ uint64_t timekeeping_read(struct runner *runner)
                            .kind = INPUT_RESTART, .subscription = runner->handoff.has_gap, .number = expected_ms});
     time->has_restarted = true;
     runner->handoff.has_gap = false;
+    /* A step would fire timers, which must wait for the lookup tables. It is applied after the load. */
+    if (runner->data->loads.is_active && !has_inputs(runner)) return expected_ms;
     /* A pause starts at the previous reading, which is the last time that this thread is known to have run. */
     for (uint32_t i = 0; time->tracked_count > 0 && i < runner->channels_count; i++) {
         struct channel_listening *listening = &runner->channels[i]->data->listening;
