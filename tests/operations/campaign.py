@@ -75,6 +75,7 @@ class Campaign:
                     group.publish_due(self.rate)
                 self.cluster.run(min(left, TICK_S))
                 self.check_stalls()
+            self.cluster.run(0)  # With many slow generators, one is always due. The sinks must still be read.
             for node in self.nodes:
                 assert self.cluster.is_alive(node) or node in self.stopped, f"{node} exited unexpectedly"
             try:
