@@ -230,6 +230,30 @@ void pipeline_step_clock(struct pipeline *p, uint64_t from_ms, uint64_t to_ms)
     limit_outages(p);
 }
 
+/* Returns the shortest `expires` that the events of `timer` reach through a stateful operator, or INT64_MAX. */
+static int64_t deferred_expires_ms(const struct pipeline *p, const struct program_operator *timer)
+{
+    enum reach { UNREACHED, DIRECT, DEFERRED } *reach = mem_zalloc_array(p->program->streams_count + 1, sizeof *reach);
+    int64_t shortest_ms = INT64_MAX;
+    for (uint32_t i = 0; i < p->program->streams_count; i++) {
+        uint32_t s = p->scheduler.stream_order[i];
+        const struct program_stream *stream = &p->program->streams[s];
+        for (const struct program_input *in = stream->inputs; in < stream->inputs + stream->inputs_count; in++)
+            if (in->kind == PROGRAM_INPUT_STREAM && reach[in->stream] > reach[s]) reach[s] = reach[in->stream];
+        for (uint32_t k = 0; k < stream->operators_count; k++) {
+            const struct program_operator *op = &stream->operators[k];
+            if (op == timer)
+                reach[s] = DIRECT;
+            else if (reach[s] == DIRECT && op->identity != NULL)
+                reach[s] = DEFERRED;
+            int64_t expires_ms = (int64_t)op->sink.expires_ms;
+            if (reach[s] == DEFERRED && expires_ms != 0 && expires_ms < shortest_ms) shortest_ms = expires_ms;
+        }
+    }
+    free(reach);
+    return shortest_ms;
+}
+
 uint64_t pipeline_first_missed_timer_ms(const struct pipeline *p, uint64_t from_ms, uint64_t to_ms, uint64_t visited_ms)
 {
     int64_t first_ms = 0;
@@ -239,18 +263,10 @@ uint64_t pipeline_first_missed_timer_ms(const struct pipeline *p, uint64_t from_
         int64_t next_ms = period_end(&stage->op->period, (int64_t)to_ms);
         int64_t last_ms = period_start(&stage->op->period, next_ms, 1);
         if (last_ms <= (int64_t)visited_ms && (int64_t)visited_ms < next_ms) continue;
+        if ((int64_t)to_ms - last_ms >= deferred_expires_ms(p, stage->op)) continue;
         if (last_ms > (int64_t)from_ms && (first_ms == 0 || last_ms < first_ms)) first_ms = last_ms;
     }
     return (uint64_t)first_ms;
-}
-
-bool pipeline_has_operator_timers(const struct pipeline *p)
-{
-    for (uint32_t i = 0; i < p->scheduler.stages_count; i++) {
-        const struct stage *stage = p->scheduler.stages[i];
-        if (stage->class != &timer_class && !stage_expires_keys(stage) && stage->store.timers_count > 0) return true;
-    }
-    return false;
 }
 
 int64_t pipeline_restart(struct pipeline *p, uint64_t now_ms)

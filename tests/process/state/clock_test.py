@@ -265,7 +265,7 @@ def test_a_command_that_waits_after_a_missed_time_expires_by_the_corrected_clock
         .to(mq, topic: "out/p", payload: {{at: to_int(now())}}, expires: 10m)"""
     with running_schedule(trigger, rule, six_s - 7200) as (_, worker, device):
         step_clock(worker, trigger, six_s + 6 * 3600)
-        wait_until(lambda: metric(worker, "outputs_expired_total") == 1, 15, "the expiry")
+        time.sleep(4)  # The late command would be sent meanwhile.
         step_clock(worker, trigger, six_s + day_s + 180)
         assert days_of(device, "p", 1, six_s) == [1]
         step_clock(worker, trigger, six_s + 2 * day_s + 180)
@@ -273,23 +273,19 @@ def test_a_command_that_waits_after_a_missed_time_expires_by_the_corrected_clock
         assert metric(worker, "state_diverged_total") == 0
 
 
-def test_a_pending_delay_does_not_change_which_missed_commands_are_sent(tmp_path):
+def test_a_step_over_a_schedule_keeps_pending_delays_and_sends_no_burst(tmp_path):
     trigger, day_s = tmp_path / "clock", 86400
     six_s = int(time.time()) // day_s * day_s + 6 * 3600
-    rule = schedule("on") + "".join(
-        f"""stream {name} = Daily.delay({delay})
-            .to(mq, topic: "out/{name.lower()}", payload: {{at: to_int(event_time())}}{expires})\n"""
-        for name, delay, expires in [("Check", "1m", ", expires: 10m"), ("Off", "30m", "")]
-    )
+    sink = '.to(mq, topic: "out/%s", payload: {at: to_int(event_time())})\n'
+    rule = schedule("on") + "stream Off = Daily.delay(30m)" + sink % "off" + "stream Tick = timer(1h)" + sink % "tick"
     with running_schedule(trigger, rule, six_s - 7200) as (_, worker, device):
         step_clock(worker, trigger, six_s + 10)
-        step_clock(worker, trigger, six_s + day_s + 180)
-        assert days_of(device, "on", 2, six_s) == [0, 1]
-        step_clock(worker, trigger, six_s + 2 * day_s + 7200)
-        assert len(days_of(device, "off", 3, six_s)) == 3
-        assert days_of(device, "on", 2, six_s) == [0, 1]
-        assert len(days_of(device, "check", 2, six_s)) == 2
-        assert (metric(worker, "outputs_expired_total"), metric(worker, "state_diverged_total")) == (2, 0)
+        step_clock(worker, trigger, six_s + day_s + 5 * 3600 + 600)
+        step_clock(worker, trigger, six_s + 2 * day_s + 180)
+        assert days_of(device, "on", 2, six_s) == [0, 2]
+        assert days_of(device, "tick", 3, six_s) == [0, 1, 2]
+        assert device.outputs("off") == []
+        assert (metric(worker, "outputs_expired_total"), metric(worker, "state_diverged_total")) == (1, 0)
 
 
 @pytest.mark.parametrize("is_reboot", [False, True])

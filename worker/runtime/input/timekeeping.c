@@ -94,36 +94,18 @@ static bool has_inputs(const struct runner *runner)
     return false;
 }
 
+/* A pipeline without inputs must not lose its schedule to a step forward. Such a step is split at the last time of each
+ * timer that it jumps over. The timer then fires between two records, and `expires` decides whether it is too late. */
 static void submit_step(struct runner *runner, uint64_t from_ms, uint64_t to_ms)
 {
-    submit(runner, (struct input_record){.kind = INPUT_CLOCK_STEP, .position.offset = from_ms, .number = to_ms});
-}
-
-/* Splits a step forward at the last time of each timer() that it jumps over. The timer then fires, and `expires`
- * decides whether its output is too late. A further step would postpone a delay that the timer event has started, and
- * its output would look fresh. While an operator timer is pending, the remaining time therefore passes as downtime. */
-static void step_over_schedules(struct runner *runner, uint64_t from_ms, uint64_t to_ms)
-{
-    const struct pipeline *pipeline = runner->pipeline;
     uint64_t visited_ms = runner->data->stepped_back_from_ms, due_ms;
-    while ((due_ms = pipeline_first_missed_timer_ms(pipeline, from_ms, to_ms, visited_ms)) != 0) {
-        submit_step(runner, from_ms, due_ms - 1);
-        runner_advance(runner, due_ms);
-        if (pipeline_has_operator_timers(pipeline)) {
-            runner_advance(runner, to_ms);
-            return;
-        }
+    while (!has_inputs(runner) &&
+           (due_ms = pipeline_first_missed_timer_ms(runner->pipeline, from_ms, to_ms, visited_ms)) != 0) {
+        submit(runner,
+               (struct input_record){.kind = INPUT_CLOCK_STEP, .position.offset = from_ms, .number = due_ms - 1});
         from_ms = due_ms;
     }
-    submit_step(runner, from_ms, to_ms);
-}
-
-static void step_clock(struct runner *runner, uint64_t from_ms, uint64_t to_ms)
-{
-    if (has_inputs(runner) || runner_is_behind(runner))
-        submit_step(runner, from_ms, to_ms);
-    else
-        step_over_schedules(runner, from_ms, to_ms);
+    submit(runner, (struct input_record){.kind = INPUT_CLOCK_STEP, .position.offset = from_ms, .number = to_ms});
 }
 
 uint64_t timekeeping_peek(const struct runner *runner)
@@ -159,7 +141,7 @@ uint64_t timekeeping_read(struct runner *runner)
     time->monotonic_ms = monotonic_ms;
     time->wall_ms = wall_ms;
     if (imaxabs((int64_t)(wall_ms - expected_ms)) > LIMIT_CLOCK_STEP_MS)
-        step_clock(runner, expected_ms - age_ms, wall_ms - age_ms);
+        submit_step(runner, expected_ms - age_ms, wall_ms - age_ms);
     return wall_ms;
 }
 
