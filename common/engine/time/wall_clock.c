@@ -5,6 +5,7 @@
 #include "common/engine/operators/alarm.h"
 #include "common/engine/time/expiry.h"
 #include "common/engine/time/partitions.h"
+#include "common/vpl/program/program_time.h"
 
 /* ---- Connections ---- */
 void wall_clock_map_connections(struct pipeline *p)
@@ -230,7 +231,7 @@ void pipeline_step_clock(struct pipeline *p, uint64_t from_ms, uint64_t to_ms)
     limit_outages(p);
 }
 
-/* Returns the shortest `expires` that the events of `timer` reach through a stateful operator, or INT64_MAX. */
+/* Returns the shortest `expires` that the events of `timer` reach after they were held, or INT64_MAX. */
 static int64_t deferred_expires_ms(const struct pipeline *p, const struct program_operator *timer)
 {
     enum reach { UNREACHED, DIRECT, DEFERRED } *reach = mem_zalloc_array(p->program->streams_count + 1, sizeof *reach);
@@ -238,13 +239,15 @@ static int64_t deferred_expires_ms(const struct pipeline *p, const struct progra
     for (uint32_t i = 0; i < p->program->streams_count; i++) {
         uint32_t s = p->scheduler.stream_order[i];
         const struct program_stream *stream = &p->program->streams[s];
-        for (const struct program_input *in = stream->inputs; in < stream->inputs + stream->inputs_count; in++)
+        for (uint32_t k = 0; k < stream->inputs_count && !program_is_table_input(stream, k); k++) {
+            const struct program_input *in = &stream->inputs[k];
             if (in->kind == PROGRAM_INPUT_STREAM && reach[in->stream] > reach[s]) reach[s] = reach[in->stream];
+        }
         for (uint32_t k = 0; k < stream->operators_count; k++) {
             const struct program_operator *op = &stream->operators[k];
             if (op == timer)
                 reach[s] = DIRECT;
-            else if (reach[s] == DIRECT && op->identity != NULL)
+            else if (reach[s] == DIRECT && (program_may_delay(op) || op->kind == OPERATOR_JOIN))
                 reach[s] = DEFERRED;
             int64_t expires_ms = (int64_t)op->sink.expires_ms;
             if (reach[s] == DEFERRED && expires_ms != 0 && expires_ms < shortest_ms) shortest_ms = expires_ms;
@@ -254,17 +257,27 @@ static int64_t deferred_expires_ms(const struct pipeline *p, const struct progra
     return shortest_ms;
 }
 
+/* All timers that are due at `due_ms` fire together, so each of them can rule the time out. */
+static bool may_fire_late(const struct pipeline *p, int64_t due_ms, int64_t now_ms, int64_t visited_ms)
+{
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        const struct program_operator *op = p->stages.stateful[i]->op;
+        if (p->stages.stateful[i]->class != &timer_class || period_end(&op->period, due_ms - 1) != due_ms) continue;
+        bool has_fired = due_ms <= visited_ms && visited_ms < period_end(&op->period, due_ms);
+        if (has_fired || now_ms - due_ms >= deferred_expires_ms(p, op)) return false;
+    }
+    return true;
+}
+
 uint64_t pipeline_first_missed_timer_ms(const struct pipeline *p, uint64_t from_ms, uint64_t to_ms, uint64_t visited_ms)
 {
     int64_t first_ms = 0;
     for (uint32_t i = 0; p->event_time == NULL && i < p->stages.stateful_count; i++) {
         const struct stage *stage = p->stages.stateful[i];
         if (stage->class != &timer_class) continue;
-        int64_t next_ms = period_end(&stage->op->period, (int64_t)to_ms);
-        int64_t last_ms = period_start(&stage->op->period, next_ms, 1);
-        if (last_ms <= (int64_t)visited_ms && (int64_t)visited_ms < next_ms) continue;
-        if ((int64_t)to_ms - last_ms >= deferred_expires_ms(p, stage->op)) continue;
-        if (last_ms > (int64_t)from_ms && (first_ms == 0 || last_ms < first_ms)) first_ms = last_ms;
+        int64_t last_ms = period_start(&stage->op->period, period_end(&stage->op->period, (int64_t)to_ms), 1);
+        bool is_first = last_ms > (int64_t)from_ms && (first_ms == 0 || last_ms < first_ms);
+        if (is_first && may_fire_late(p, last_ms, (int64_t)to_ms, (int64_t)visited_ms)) first_ms = last_ms;
     }
     return (uint64_t)first_ms;
 }

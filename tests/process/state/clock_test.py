@@ -9,6 +9,7 @@ import pytest
 
 from tests.harness.cluster import Cluster
 from tests.harness.load import new_client
+from tests.harness.postgres import Postgres
 from tests.harness.preload import rewindable_clock, set_clock
 from tests.harness.process import wait_until
 from tests.harness.stateful import placement_field, placement_of, wait_in_sync, wait_moved
@@ -262,7 +263,8 @@ def test_a_command_that_waits_after_a_missed_time_expires_by_the_corrected_clock
     trigger, day_s = tmp_path / "clock", 86400
     six_s = int(time.time()) // day_s * day_s + 6 * 3600
     rule = f"""stream Daily = timer(1d, at: "06:00").{wait}
-        .to(mq, topic: "out/p", payload: {{at: to_int(now())}}, expires: 10m)"""
+        .to(mq, topic: "out/p", payload: {{at: to_int(now())}}, expires: 10m)
+        stream Other = timer(1d, at: "06:00").to(mq, topic: "out/other")"""
     with running_schedule(trigger, rule, six_s - 7200) as (_, worker, device):
         step_clock(worker, trigger, six_s + 6 * 3600)
         time.sleep(4)  # The late command would be sent meanwhile.
@@ -283,9 +285,29 @@ def test_a_step_over_a_schedule_keeps_pending_delays_and_sends_no_burst(tmp_path
         step_clock(worker, trigger, six_s + day_s + 5 * 3600 + 600)
         step_clock(worker, trigger, six_s + 2 * day_s + 180)
         assert days_of(device, "on", 2, six_s) == [0, 2]
-        assert days_of(device, "tick", 3, six_s) == [0, 1, 2]
+        assert days_of(device, "tick", 4, six_s) == [0, 1, 1, 2]  # Day 1 has 06:00 and 11:00.
         assert device.outputs("off") == []
         assert (metric(worker, "outputs_expired_total"), metric(worker, "state_diverged_total")) == (1, 0)
+
+
+def test_a_missed_time_waits_for_the_lookup_table(tmp_path):
+    trigger = tmp_path / "clock"
+    six_s = int(time.time()) // 86400 * 86400 + 6 * 3600
+    rule = """stream Plan = Row.from(db, query: "SELECT 1 AS id, 7 AS level FROM pg_sleep(3)")
+        stream Daily = timer(1d, at: "06:00").emit(id: 1).lookup(Plan, id)
+            .to(mq, topic: "out/p", payload: {level: Plan.level})"""
+    set_clock(trigger, six_s - 7200)
+    with Postgres() as db, Cluster(coordinators=1, workers=1, env=rewindable_clock(trigger, 0)) as cluster:
+        cluster.add_mqtt_connector()
+        connector = {"name": "db", "connector_type": "postgres", "params": db.params(sslmode="disable")}
+        cluster.api().post("connectors", connector).require_success()
+        with contextlib.closing(Device(cluster.broker)) as device:
+            group = {"name": "g", "pipelines": [{"name": "p", "source": rule}]}
+            cluster.api().post("pipeline-groups", group).require_success()
+            sleeping = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
+            wait_until(lambda: db.sql(sleeping), 30, "the query")
+            set_clock(trigger, six_s + 60)
+            assert wait_until(lambda: device.outputs("p"), 30, "the command") == [{"level": 7}]
 
 
 @pytest.mark.parametrize("is_reboot", [False, True])
