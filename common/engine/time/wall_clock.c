@@ -5,7 +5,6 @@
 #include "common/engine/operators/alarm.h"
 #include "common/engine/time/expiry.h"
 #include "common/engine/time/partitions.h"
-#include "common/vpl/program/program_time.h"
 
 /* ---- Connections ---- */
 void wall_clock_map_connections(struct pipeline *p)
@@ -231,10 +230,10 @@ void pipeline_step_clock(struct pipeline *p, uint64_t from_ms, uint64_t to_ms)
     limit_outages(p);
 }
 
-/* Returns the shortest `expires` that the events of `timer` reach after they were held, or INT64_MAX. */
-static int64_t deferred_expires_ms(const struct pipeline *p, const struct program_operator *timer)
+/* Returns the shortest `expires` that the events of `timer` reach after they changed state, or INT64_MAX. */
+static int64_t stateful_expires_ms(const struct pipeline *p, const struct program_operator *timer)
 {
-    enum reach { UNREACHED, DIRECT, DEFERRED } *reach = mem_zalloc_array(p->program->streams_count + 1, sizeof *reach);
+    enum reach { UNREACHED, DIRECT, STATEFUL } *reach = mem_zalloc_array(p->program->streams_count + 1, sizeof *reach);
     int64_t shortest_ms = INT64_MAX;
     for (uint32_t i = 0; i < p->program->streams_count; i++) {
         uint32_t s = p->scheduler.stream_order[i];
@@ -247,10 +246,10 @@ static int64_t deferred_expires_ms(const struct pipeline *p, const struct progra
             const struct program_operator *op = &stream->operators[k];
             if (op == timer)
                 reach[s] = DIRECT;
-            else if (reach[s] == DIRECT && (program_may_delay(op) || op->kind == OPERATOR_JOIN))
-                reach[s] = DEFERRED;
+            else if (reach[s] == DIRECT && op->identity != NULL && op->kind != OPERATOR_LOOKUP)
+                reach[s] = STATEFUL;
             int64_t expires_ms = (int64_t)op->sink.expires_ms;
-            if (reach[s] == DEFERRED && expires_ms != 0 && expires_ms < shortest_ms) shortest_ms = expires_ms;
+            if (reach[s] == STATEFUL && expires_ms != 0 && expires_ms < shortest_ms) shortest_ms = expires_ms;
         }
     }
     free(reach);
@@ -261,10 +260,13 @@ static int64_t deferred_expires_ms(const struct pipeline *p, const struct progra
 static bool may_fire_late(const struct pipeline *p, int64_t due_ms, int64_t now_ms, int64_t visited_ms)
 {
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        if (p->stages.stateful[i]->class != &timer_class) continue;
         const struct program_operator *op = p->stages.stateful[i]->op;
-        if (p->stages.stateful[i]->class != &timer_class || period_end(&op->period, due_ms - 1) != due_ms) continue;
-        bool has_fired = due_ms <= visited_ms && visited_ms < period_end(&op->period, due_ms);
-        if (has_fired || now_ms - due_ms >= deferred_expires_ms(p, op)) return false;
+        int64_t first_ms = period_end(&op->period, due_ms - 1), second_ms = period_end(&op->period, first_ms);
+        if (second_ms <= now_ms) return false;
+        if (first_ms != due_ms) continue;
+        bool has_fired = due_ms <= visited_ms && visited_ms < second_ms;
+        if (has_fired || now_ms - due_ms >= stateful_expires_ms(p, op)) return false;
     }
     return true;
 }

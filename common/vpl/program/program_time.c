@@ -41,7 +41,8 @@ bool program_forwards_window(const struct program_operator *op)
     return op->kind != OPERATOR_UNNEST || op->element_time == NULL;
 }
 
-bool program_may_delay(const struct program_operator *op)
+/* True if the operator can hold an input and use it in a later output. */
+static bool may_delay(const struct program_operator *op)
 {
     if (op->kind == OPERATOR_WINDOW) return op->window->kind != PROGRAM_WINDOW_ALL && !op->window->is_trailing;
     return op->kind == OPERATOR_DEBOUNCE || op->kind == OPERATOR_THROTTLE || op->kind == OPERATOR_DELAY ||
@@ -75,7 +76,7 @@ static const struct program_window *output_window(const struct program_operator 
 {
     if (op->kind == OPERATOR_WINDOW && op->window->kind == PROGRAM_WINDOW_TIME)
         return op->window->is_from_first ? NULL : op->window;
-    return program_forwards_window(op) && !program_may_delay(op) ? input : NULL;
+    return program_forwards_window(op) && !may_delay(op) ? input : NULL;
 }
 
 void program_pair_windows(struct program *program)

@@ -10,8 +10,6 @@ uint32_t *program_stream_order(const struct program *program);
 bool program_measures_silence(const struct program_operator *op);
 /* True if an immediate output of the operator belongs to the same upstream window as the input that caused it. */
 bool program_forwards_window(const struct program_operator *op);
-/* True if the operator can hold an input and use it in a later output. Does not cover joins. */
-bool program_may_delay(const struct program_operator *op);
 /* Finds the joins whose sides are all results of windows with the same boundaries, and restricts them to results of the
  * same window. The compiler calls this once, before it returns the program. */
 void program_pair_windows(struct program *program);

@@ -285,9 +285,20 @@ def test_a_step_over_a_schedule_keeps_pending_delays_and_sends_no_burst(tmp_path
         step_clock(worker, trigger, six_s + day_s + 5 * 3600 + 600)
         step_clock(worker, trigger, six_s + 2 * day_s + 180)
         assert days_of(device, "on", 2, six_s) == [0, 2]
-        assert days_of(device, "tick", 4, six_s) == [0, 1, 1, 2]  # Day 1 has 06:00 and 11:00.
+        assert days_of(device, "tick", 3, six_s) == [0, 1, 2]
         assert device.outputs("off") == []
-        assert (metric(worker, "outputs_expired_total"), metric(worker, "state_diverged_total")) == (1, 0)
+        assert metric(worker, "state_diverged_total") == 0
+
+
+@pytest.mark.parametrize("period", ["1s", "1h"])
+def test_a_missed_time_does_not_swallow_a_change(tmp_path, period):
+    trigger = tmp_path / "clock"
+    six_s = int(time.time()) // 86400 * 86400 + 6 * 3600
+    rule = f"""stream On = timer({period}).emit(on: to_int(event_time()) >= {six_s * 1000}).changed(on).where(on)
+        .to(mq, topic: "out/on", payload: {{on: on}}, expires: 10m)"""
+    with running_schedule(trigger, schedule("p") + rule, six_s - 7200, workers=1) as (_, worker, device):
+        step_clock(worker, trigger, six_s + 3 * 3600 - 3)
+        assert wait_until(lambda: device.outputs("on"), 15, "the change") == [{"on": True}]
 
 
 def test_a_missed_time_waits_for_the_lookup_table(tmp_path):
