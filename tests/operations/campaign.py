@@ -10,6 +10,7 @@ from tests.operations import changes, damage, steps
 from tests.operations.connectors import server_of, servers_of
 from tests.operations.oracle import HOSTILE_KEYS, read_promises
 from tests.operations.pipeline import HOT_KEYS, Group, Pipeline, conditions_of
+from tests.operations.rules import LATENESS_MS
 from tests.operations.steps import BURST, COORDINATORS, FAULTS, NODES, WORKERS, eligible_pipelines
 
 BURST_GROUPS = 2
@@ -326,8 +327,21 @@ class Campaign:
                 yield random.uniform(0, random.choice([0.005, 0.05]))
         for pipeline in self.pipeline_named.values():
             yield from self.await_start(pipeline)
+        yield from self.await_watermarks()
         for group in self.groups:
             group.is_idle = False
+
+    def await_watermarks(self):
+        """A row that arrives before the first watermark expires later than the oracle expects. An input of kind 1 adds no
+        row, and its lookup waits for the watermark. Its result therefore shows that the watermark has started."""
+        pipelines = [pipeline for pipeline in self.pipelines if "Expiring" in pipeline.oracle.streams]
+        for group in dict.fromkeys(pipeline.group for pipeline in pipelines):
+            group.is_idle = False
+            group.publish(1, kind=1)
+            group.is_idle = True
+            group.send_marker(group.inputs + LATENESS_MS, 0)
+        for pipeline in pipelines:
+            yield from self.wait_results(pipeline, pipeline.group.inputs)
 
     # Checks. A problem is a reason to keep waiting. A violation raises AssertionError.
     def check_stalls(self):

@@ -119,7 +119,7 @@ class Group:
                 for payload in payloads:
                     self.cluster.publish(self.source, input_topic(self.rule, topic), payload)
 
-    def publish(self, count, hot_share=0.7):
+    def publish(self, count, hot_share=0.7, kind=None):
         """Publishes to a few hot keys, whose windows and patterns stay active, and to all other keys in turn."""
         events = []
         while len(events) < count and not self.is_idle:
@@ -130,7 +130,7 @@ class Group:
                 key = self.random.randrange(HOT_KEYS)
             else:
                 key = self.last_key = (self.last_key + 1) % self.rule.keys
-            events.append((self.inputs, key, self.random.randrange(INPUT_KINDS)))
+            events.append((self.inputs, key, self.random.randrange(INPUT_KINDS) if kind is None else kind))
             for pipeline in self.pipelines:
                 pipeline.oracle.add_input(*events[-1], is_on_side)
         self.published += len(events)
