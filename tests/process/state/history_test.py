@@ -84,6 +84,7 @@ class Plant:
         return result.stdout.splitlines(), result.stderr
 
     def inputs(self, query=""):
+        time.sleep(0.002)  # The period excludes the current millisecond, in which the last input may have arrived.
         api = self.cluster.api()
         with urllib.request.urlopen(f"{api.url}{api.prefix}pipelines/g/p/inputs{query}", timeout=60) as response:
             return list(parse(response.read()))
