@@ -163,9 +163,12 @@ def test_refusals_name_their_cause(site, tmp_path):
     assert b'event: error\ndata: {"error":"The new rule has an error in line 1' in response.body
 
 
-def sandboxes(site):
+def backtest_pids(site):
+    """Returns the process ids of backtests, which read the history from a socket. The editor's checks of a rule also
+    run in child processes, and are omitted. Raises OSError if a child exits meanwhile, which wait_until() retries."""
     pid = site.coordinators[0].process.pid
-    return [int(child) for child in pathlib.Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+    children = pathlib.Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+    return [int(child) for child in children if os.readlink(f"/proc/{child}/fd/0").startswith("socket:")]
 
 
 @contextlib.contextmanager
@@ -189,13 +192,13 @@ def endless_backtest(site, folder):
 def test_a_looping_or_crashing_rule_ends_only_its_backtest(site, tmp_path, end, error):
     with endless_backtest(site, tmp_path) as (command, terminal):
         assert "busy with another backtest" in diff(site, tmp_path, RULE.format(**NEW)).stderr
-        (sandbox,) = wait_until(lambda: len(found := sandboxes(site)) == 1 and found)
+        (sandbox,) = wait_until(lambda: len(found := backtest_pids(site)) == 1 and found)
         os.kill(sandbox, end)
         read_until(terminal, error)
         assert command.wait(30) == 1
     with endless_backtest(site, tmp_path):
         pass
-    wait_until(lambda: not sandboxes(site), 30, "the sandbox to end with its client")
+    wait_until(lambda: not backtest_pids(site), 30, "the sandbox to end with its client")
     assert report_of(site, tmp_path, RULE.format(**NEW))["differs"] and site.are_running()
 
 
@@ -206,10 +209,10 @@ def test_the_editor_shows_progress_and_the_report(site, tmp_path):
         page.wait_text("compare on past inputs", "#backtest")
         page.fill("#source", LOOP)
         page.click("#replay")
-        wait_until(lambda: page.run("document.querySelector('#backtest progress') !== null") and sandboxes(site))
+        wait_until(lambda: page.run("document.querySelector('#backtest progress') !== null") and backtest_pids(site))
         page.review("backtest-progress")
         page.click("#stop")
-        wait_until(lambda: not sandboxes(site), 30, "the sandbox to end")
+        wait_until(lambda: not backtest_pids(site), 30, "the sandbox to end")
 
         page.fill(
             "#source", RULE.format(**NEW) + f'stream Door = D.from(mq, topic: "{MARKUP}", time: at).to(mq, topic: "d")'
