@@ -19,7 +19,7 @@
 struct save_options {
     struct client_options client;
     char *passphrase_file;
-    bool with_secrets, force, allow_incomplete;
+    bool force, allow_incomplete;
 };
 static const struct option save_rows[] = {
     OPTION_ROW(struct save_options, passphrase_file, "passphrase-file", TEXT, NULL,
@@ -27,8 +27,7 @@ static const struct option save_rows[] = {
         OPTION_ROW(struct save_options, allow_incomplete, "allow-incomplete" OPTION_DESTRUCTIVE, BOOL, "false",
                    "save the backup even if the state of some pipelines is unavailable")
             OPTION_ROW(struct save_options, force, "force" OPTION_DESTRUCTIVE, BOOL, "false",
-                       "overwrite FILE if it exists")
-                OPTION_ROW(struct save_options, with_secrets, "with-secrets", BOOL, "false", NULL)};
+                       "overwrite FILE if it exists")};
 
 struct read_options {
     char *data_dir, *passphrase_file, *output;
@@ -344,9 +343,6 @@ static int save(struct client *client, char *const *arguments)
     OWNED(saving) s = {.client = client, .options = options, .path = arguments[0]};
     OWNED(text_builder) text = {0};
     struct json *summary = NULL;
-    if (options->with_secrets && options->passphrase_file == NULL)
-        return command_usage("backup save",
-                             "--with-secrets requires --passphrase-file, because secrets are always encrypted");
     if (!options->force && access(s.path, F_OK) == 0) {
         fprintf(stderr, "perun: %s already exists; choose another name, or use --force to overwrite it\n", s.path);
         return EXIT_FAILED;
@@ -363,11 +359,6 @@ static int save(struct client *client, char *const *arguments)
         print_saved(&s, summary);
     json_free(summary);
     return exit_code;
-}
-
-int cmd_restore(int argc, char **argv)
-{
-    return run_offline("restore", restore_rows, ARRAY_COUNT(restore_rows), argc, argv);
 }
 
 int cmd_backup(int argc, char **argv)

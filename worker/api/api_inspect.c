@@ -46,9 +46,8 @@ static void on_inputs(void *arg, struct text records)
 
 void worker_api_pipeline_inputs(struct call *call)
 {
-    /* `name` is ignored. Other versions with the same CONTROL_FORMAT can send it. */
     if (!check_fields(call, "reader since_ms until_ms is_only_injected is_probe after_epoch after_index stop_epoch "
-                            "stop_index wants_state feed_id name history_ms takeovers wants_takeovers"))
+                            "stop_index wants_state feed_id history_ms takeovers wants_takeovers"))
         return;
     int rc = host_read_history(call->api->backend.host, call->id, call->body, on_inputs, call);
     if (rc == ERR_UNSUPPORTED)

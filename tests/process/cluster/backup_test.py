@@ -138,7 +138,7 @@ def test_running_workers_reconnect_to_a_restored_coordinator():
         source = Source(cluster.broker.port, list(pairs)).start(500)
         coordinator.kill()
         shutil.rmtree(coordinator.data_dir)
-        perun("restore", path, "--data-dir", coordinator.data_dir)
+        perun("backup", "restore", path, "--data-dir", coordinator.data_dir)
         coordinator.start()
         cluster.wait_workers_ready()
         wait_running(cluster)
@@ -343,13 +343,10 @@ def test_invalid_backups_and_overwrites_are_rejected():
                     and message in output
                 ), (message, output)
         assert not (folder / "never").exists()
-        assert "requires --passphrase-file" in perun(
-            "backup", "save", folder / "s", "--server", url, "--with-secrets", code=2
-        )
         assert "at least 8" in perun(
-            "backup", "save", folder / "s", "--server", url, "--with-secrets", "--passphrase-file", short, code=1
+            "backup", "save", folder / "s", "--server", url, "--passphrase-file", short, code=1
         )
-        perun("backup", "save", folder / "s", "--server", url, "--with-secrets", "--passphrase-file", phrase)
+        perun("backup", "save", folder / "s", "--server", url, "--passphrase-file", phrase)
         assert "use --passphrase-file to list its contents" in perun("backup", "inspect", folder / "s")
         assert "a different passphrase" in perun("backup", "inspect", folder / "s", "--passphrase-file", other, code=1)
         assert "Provide its passphrase with --passphrase-file" in perun(
