@@ -1,5 +1,5 @@
 cmake_minimum_required(VERSION 3.22)
-project(perun VERSION 0.6.0 LANGUAGES C DESCRIPTION "Fault-tolerant complex event processing for MQTT")
+project(perun VERSION 0.7.0 LANGUAGES C DESCRIPTION "Fault-tolerant complex event processing for MQTT")
 
 option(PERUN_TESTS "Build the tests" ON)
 option(PERUN_WITH_HTTP "Build the HTTP connector, which needs libcurl" ON)

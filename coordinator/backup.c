@@ -22,6 +22,7 @@
 #include "coordinator/api/views/view.h"
 #include "coordinator/control/apply/new_cluster.h"
 #include "coordinator/control/state/copies.h"
+#include "coordinator/control/state/formats.h"
 #include "coordinator/control/state/sharing.h"
 #include "coordinator/control/state/snapshot.h"
 #include "coordinator/node.h"
@@ -38,7 +39,7 @@
 #define NEW_NODE 1u /* Node id of the first coordinator of a restored cluster. */
 
 struct header { /* The first line of a backup file. */
-    uint32_t format; /* CONTROL_FORMAT of the state */
+    uint32_t format; /* The active format of the state. */
     char *version; /* The perun version that created the backup. */
     char *cluster_id;
     uint64_t index; /* Index of the last log entry that the snapshot includes. */
@@ -148,8 +149,8 @@ int backup_create(uv_loop_t *loop, struct control *control, const char *passphra
 {
     struct backup_task *backup_task = mem_zalloc(sizeof *backup_task);
     *backup_task = (struct backup_task){.control = control, .done = done, .arg = arg};
-    backup_task->header =
-        (struct header){.format = CONTROL_FORMAT, .index = control->applied_index, .made_at_ms = clock_wall_ms()};
+    backup_task->header = (struct header){
+        .format = control_format(control), .index = control->applied_index, .made_at_ms = clock_wall_ms()};
     mem_replace(&backup_task->passphrase, passphrase);
     if (forked_child_start(&backup_task->copy, write_state, backup_task) != 0) {
         free(backup_task->passphrase);
@@ -223,8 +224,8 @@ static int refuse_obsolete(uint32_t format, struct text_builder *why)
 {
     text_append_format(why,
                        "the backup was written by an older perun (format %u, oldest supported: %u). "
-                       "Restore it with the version that wrote it, and follow docs/operations/upgrade.md",
-                       format, CONTROL_FORMAT);
+                       "See \"Earlier development versions\" in CHANGELOG.md",
+                       format, CONTROL_FORMAT_OLDEST);
     return ERR_OBSOLETE;
 }
 
@@ -252,7 +253,7 @@ static int read_configuration(struct backup *backup, struct bytes file, const ch
             header->version, version_text());
         return ERR_UNSUPPORTED;
     }
-    if (header->format < CONTROL_FORMAT) return refuse_obsolete(header->format, why);
+    if (header->format < CONTROL_FORMAT_OLDEST) return refuse_obsolete(header->format, why);
     if (header->salt != NULL && passphrase == NULL) return 0;
     if (header->salt != NULL) backup->key = archive_derive_key(passphrase, header->salt);
     bool is_readable =
@@ -453,7 +454,8 @@ static int restore_configuration(const struct backup *backup, const char *data_d
     }
     control_snapshot(control, &snapshot);
     make_parent_directory(data_dir);
-    return replog_create(data_dir, NEW_NODE, bytes_buffer_view(&snapshot), control->applied_index, why);
+    return replog_create(data_dir, NEW_NODE, control_format(control), bytes_buffer_view(&snapshot),
+                         control->applied_index, why);
 }
 
 /* Reads the archive a second time, from the offset of its first state. */

@@ -6,6 +6,7 @@
 #include "common/base/version.h"
 #include "coordinator/backup.h"
 #include "coordinator/control/plan/plan.h"
+#include "coordinator/control/state/formats.h"
 #include "coordinator/node_internal.h"
 
 #define DUTY_TIMEOUT_MS 2000u
@@ -88,6 +89,15 @@ static struct command *scaling_seeded(struct node *node)
     command->scaling_policy_set.down_threshold = o->scaling_down_threshold;
     command->scaling_policy_set.cooldown_s = 60;
     command->scaling_policy_set.webhook_url = command_text(command, text_of(o->scaling_webhook_url));
+    return command;
+}
+
+/* The greetings also cover a member whose version in the state is outdated, or that is not in the state yet. */
+static struct command *format_raised(const struct node *node)
+{
+    if (!control_may_raise_format(node->control) || !replog_peers_support(node->log, CONTROL_FORMAT)) return NULL;
+    struct command *command = command_new(COMMAND_FORMAT_RAISED, clock_wall_ms(), node->config.id);
+    command->format_raised.format = CONTROL_FORMAT;
     return command;
 }
 
@@ -182,6 +192,7 @@ void node_duties(struct node *node)
             propose_duty(node, founder_put(node, &status, &node->config.peers[i]));
         propose_duty(node, scaling_seeded(node));
         propose_duty(node, plan_retention(node->control, clock_wall_ms(), node->config.id));
+        propose_duty(node, format_raised(node));
         propose_duty(node, node_state_check_next(node));
     }
     put_own_member(node);

@@ -231,10 +231,10 @@ int recovery_adopt(const struct node_config *config, struct text_builder *why)
     struct replog_machine machine = {.self = &r, .apply = on_apply, .restore = on_restore};
     int rc = replog_inspect(data_dir, &machine, &r.found, why);
     if (rc == 0 && r.found.is_complete && r.found.members == 1) {
-        if (r.found.is_copy) rc = check_alone(config, why);
+        rc = check_alone(config, why);
         if (rc == 0) rc = recover(data_dir, config->raft_address, &r.found, r.control, why);
         if (rc == 0) log_event(EVENT_DIRECTORY_ADOPTED, "directory=%s", log_quote(data_dir));
-        if (rc == 0 && r.found.is_copy) log_event(EVENT_DIRECTORY_COPIED, "directory=%s", log_quote(data_dir));
+        if (rc == 0) log_event(EVENT_DIRECTORY_COPIED, "directory=%s", log_quote(data_dir));
     }
     text_builder_free(&r.found.damage);
     control_free(r.control);

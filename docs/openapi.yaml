@@ -891,8 +891,12 @@ coordinator:
           quorum: integer
           failures_tolerated: integer
           one_machine: boolean
-        optional: [one_machine]
+          format: integer
+          older_nodes: {type: array, items: string}
+        optional: [one_machine, format, older_nodes]
         describe:
+          format: The active format of the replicated state. The leader raises it at the end of an upgrade.
+          older_nodes: The coordinators and workers that must be upgraded or removed before the format is raised.
           one_machine: The cluster has at most one coordinator and one worker, counting those that are down.
   member_get:
     summary: Get a coordinator

@@ -27,7 +27,7 @@
 
 /* ---- Data directory ---- */
 
-/* The marker file contains one line, "perun raft node <id> <new|used> <CONTROL_FORMAT> <checksum>". A marker
+/* The marker file contains one line, "perun raft node <id> <new|used> <format> <checksum>". A marker
  * without the last two fields has format 0. The file is replaced atomically by rename. */
 #define MARKER_PREFIX "perun raft node "
 #define MARKER_BYTES_MAX 80
@@ -82,7 +82,7 @@ static int lock(struct directory *d, struct text_builder *why)
 static int write_marker(struct directory *d, const char *state, struct text_builder *why)
 {
     char line[MARKER_BYTES_MAX];
-    int length = snprintf(line, sizeof line, MARKER_PREFIX "%" PRIu64 " %s %u ", d->node, state, CONTROL_FORMAT);
+    int length = snprintf(line, sizeof line, MARKER_PREFIX "%" PRIu64 " %s %" PRIu64 " ", d->node, state, d->format);
     length += snprintf(line + length, sizeof line - (size_t)length, "%u\n", bytes_crc32c(0, line, (size_t)length));
     char *path = path_join(d->path, "node");
     int rc = file_replace(path, text_slice(line, (size_t)length)) == 0 ? 0 : disk_error(why, "write", path, -errno);
@@ -134,8 +134,8 @@ static int read_marker(struct directory *d, struct text_builder *why)
 /* Call after read_marker. A log that was never used has no entries, so its format does not matter. */
 static int check_format(const struct directory *d, struct text_builder *why)
 {
-    if (d->is_new || d->format == CONTROL_FORMAT) return 0;
-    bool is_older = d->format < CONTROL_FORMAT;
+    bool is_older = d->format < CONTROL_FORMAT_OLDEST;
+    if (d->is_new || (!is_older && d->format <= CONTROL_FORMAT)) return 0;
     text_append_format(why, "the data directory %s was written by %s version of perun, and was not changed", d->path,
                        is_older ? "an older" : "a newer");
     if (!is_older) text_append_cstr(why, ". Run that version");
@@ -172,6 +172,7 @@ static int claim(struct directory *d, uint32_t id, struct text_builder *why)
 {
     int rc = read_marker(d, why);
     if (rc == 0) rc = check_format(d, why);
+    if (rc == ERR_NOT_FOUND || d->is_new) d->format = CONTROL_FORMAT_OLDEST;
     uint64_t owner = rc == 0 && !d->is_new ? identify_log(d).owner : 0;
     if (transport_number(owner) == transport_number(d->node) && owner != 0) d->node = owner;
     if (rc == 0 && transport_number(d->node) != id) {
@@ -379,23 +380,6 @@ int directory_check(struct directory *d, bool has_others, struct text_builder *w
 
 /* ---- The directory of a stopped node ---- */
 
-/* Like check_format, but accepts the older log of a single node if no entry follows its snapshot. A log of format 0 is
- * always refused. */
-static int check_readable(const struct directory *d, struct text_builder *why)
-{
-    OWNED(copies) c = {0};
-    if (d->is_new || d->format == 0 || d->format >= CONTROL_FORMAT) return check_format(d, why);
-    read_copies(&c, d);
-    const struct raft_snapshot *snapshot = c.best->loaded.snapshot;
-    bool is_single = c.best->members == 1 && is_complete(&c, c.best);
-    if (is_single && snapshot != NULL && snapshot->index == c.best->last.index) return 0;
-    int rc = check_format(d, why);
-    if (is_single)
-        text_append_cstr(why, ". Its last stop was not graceful, or the disk was full. Start that version and stop it "
-                              "with SIGTERM. This version then needs no backup");
-    return rc;
-}
-
 /* Accepts a damaged marker, because the vote file also names the node. */
 static int open_stopped(struct directory *d, struct copies *c, const char *path, struct text_builder *why)
 {
@@ -404,8 +388,9 @@ static int open_stopped(struct directory *d, struct copies *c, const char *path,
     int rc = read_marker(d, &problem);
     if (rc == ERR_NOT_FOUND) text_append_format(why, "%s is not the data directory of a coordinator", path);
     if (rc == ERR_CORRUPT) d->node = 1;
+    if (rc == ERR_CORRUPT || d->is_new) d->format = CONTROL_FORMAT_OLDEST;
     text_append(rc == ERR_CORRUPT ? &c->damage : why, text_builder_view(&problem));
-    rc = rc == 0 ? check_readable(d, why) : rc == ERR_CORRUPT ? 0 : rc;
+    rc = rc == 0 ? check_format(d, why) : rc == ERR_CORRUPT ? 0 : rc;
     if (rc == 0) rc = lock(d, why);
     if (rc == 0) rc = make_directory(d->log_path, why);
     if (rc != 0) return rc;
@@ -496,7 +481,8 @@ int replog_recover(const char *path, const char *address, struct bytes state, ui
     return rc;
 }
 
-int replog_create(const char *path, uint32_t id, struct bytes state, uint64_t index, struct text_builder *why)
+int replog_create(const char *path, uint32_t id, uint32_t format, struct bytes state, uint64_t index,
+                  struct text_builder *why)
 {
     struct directory d = {0};
     OWNED(log_copy) copy = {0};
@@ -507,6 +493,7 @@ int replog_create(const char *path, uint32_t id, struct bytes state, uint64_t in
         return ERR_CONFLICT;
     }
     int rc = directory_open(&d, path, id, why);
+    d.format = format;
     if (rc == 0) set_state(&copy.loaded, d.node, "", state, index);
     if (rc == 0) rc = log_copy_write(d.log_path, d.node, &copy.loaded, why);
     if (rc == 0) rc = directory_mark_used(&d, why);
@@ -526,18 +513,16 @@ bool replog_needs_recovery(const char *path)
     struct directory d = {.path = (char *)(uintptr_t)path, .log_path = path_join(path, LOG)};
     OWNED(text_builder) ignored = {0};
     bool is_used = read_marker(&d, &ignored) == 0 && !d.is_new;
-    bool needs_recovery = is_used && (d.format < CONTROL_FORMAT || identify_log(&d).is_copy);
+    bool needs_recovery = is_used && identify_log(&d).is_copy;
     free(d.log_path);
     return needs_recovery;
 }
 
 int replog_check_format(const char *path, struct text_builder *why)
 {
-    struct directory d = {.path = (char *)(uintptr_t)path, .log_path = path_join(path, LOG)};
+    struct directory d = {.path = (char *)(uintptr_t)path};
     OWNED(text_builder) ignored = {0};
-    int rc = read_marker(&d, &ignored) == 0 ? check_readable(&d, why) : 0;
-    free(d.log_path);
-    return rc;
+    return read_marker(&d, &ignored) == 0 ? check_format(&d, why) : 0;
 }
 
 int directory_mark_used(struct directory *d, struct text_builder *why)

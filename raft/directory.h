@@ -1,5 +1,5 @@
 /* A node's data directory. It has mode 0700, is locked against other processes, and is marked with the node id and the
- * format, so that a node never starts with another node's votes or another version's entries. The log is in the
+ * format, so that a node never starts with another node's votes or a later version's entries. The log is in the
  * subdirectory `raft`, and a single-node cluster has a mirror of it in `mirror`. All calls block.
  *
  * directory.c also implements the functions in replog.h that operate on the directory of a stopped node. */
@@ -18,7 +18,7 @@ struct directory { /* A zeroed struct is closed. */
     char *log_path; /* owned; path + "/raft" */
     char *mirror_path; /* owned; NULL unless directory_check has prepared a mirror */
     uint64_t node; /* Full Raft id (see transport_number). */
-    uint64_t format; /* The CONTROL_FORMAT in the marker that was read, or 0. */
+    uint64_t format; /* The format that the marker has, or gets from directory_mark_used. */
     int lock_fd;
     bool is_open;
     bool is_ephemeral; /* removed on close */
@@ -36,6 +36,7 @@ MUST_CHECK int directory_open(struct directory *directory, const char *path, uin
  * single-node cluster, and removes that of a larger one. `has_others` is true if the node is configured with peers.
  * Returns 0, ERR_IO, or ERR_CORRUPT if entries are lost that no other node can supply. No file is changed then. */
 MUST_CHECK int directory_check(struct directory *directory, bool has_others, struct text_builder *why);
-/* Records that the log is in use. From then on, an empty log is treated as data loss. Returns 0 or ERR_IO. */
+/* Records the format, and that the log is in use. From then on, an empty log is treated as data loss. Returns 0 or
+ * ERR_IO. */
 MUST_CHECK int directory_mark_used(struct directory *directory, struct text_builder *why);
 void directory_close(struct directory *directory);

@@ -115,6 +115,12 @@ void replog_set_desired_members(struct replog *log, const struct replog_member *
 MUST_CHECK int replog_listen(struct replog *log, struct text_builder *why);
 /* Stores the status of up to `out_max` other members and returns their count. */
 size_t replog_peers(const struct replog *log, struct replog_peer_status *out, size_t out_max);
+/* Returns false if a desired member's last greeting shows that it does not support `format`. */
+bool replog_peers_support(const struct replog *log, uint32_t format);
+/* Call when the applied state has `format`. From then on, peers that do not support it are refused, and so are such
+ * versions when they open the directory. A lower format has no effect. Blocks while it rewrites the directory's marker.
+ * After ERR_IO, the log remains usable, and the next call tries again. */
+MUST_CHECK int replog_raise_format(struct replog *log, uint32_t format, struct text_builder *why);
 /* Replaces the pre-shared keys and closes connections that use a removed key. */
 void replog_set_keys(struct replog *log, const struct tls_keys *keys);
 /* Transfers leadership to `to_id`, or to the most up-to-date follower if `to_id` is 0. During the transfer, proposals
@@ -144,21 +150,18 @@ MUST_CHECK int replog_inspect(const char *directory, const struct replog_machine
 MUST_CHECK int replog_recover(const char *directory, const char *address, struct bytes state, uint64_t index,
                               struct text_builder *why);
 /* Initializes an empty or missing directory as a single-node cluster for node `id`. `state` is the output of
- * machine.snapshot and becomes the snapshot at `index`. Returns 0, ERR_BUSY, ERR_IO, or ERR_CONFLICT if the directory
- * is not empty. */
-MUST_CHECK int replog_create(const char *directory, uint32_t id, struct bytes state, uint64_t index,
+ * machine.snapshot in the given format, and becomes the snapshot at `index`. Returns 0, ERR_BUSY, ERR_IO, or
+ * ERR_CONFLICT if the directory is not empty. */
+MUST_CHECK int replog_create(const char *directory, uint32_t id, uint32_t format, struct bytes state, uint64_t index,
                              struct text_builder *why);
 /* Returns the number of the node that owns `directory`, or 0 if it is unused or not a data directory. */
 uint32_t replog_stored_id(const char *directory);
-/* Returns true if replog_open refuses `directory` because it is a copy or has an older CONTROL_FORMAT. */
+/* Returns true if replog_open refuses `directory` because it is a copy. */
 bool replog_needs_recovery(const char *directory);
-/* Returns ERR_OBSOLETE if `directory` has a log of an older CONTROL_FORMAT, or ERR_UNSUPPORTED for a newer one, and
- * appends a message to *why. Such a log cannot be opened or recovered. Otherwise returns 0, also for an older log that
- * replog_finish has ended with a snapshot. That log can be recovered, because none of its commands is applied. */
+/* Returns ERR_OBSOLETE if `directory` has a log of a format below CONTROL_FORMAT_OLDEST, or ERR_UNSUPPORTED for one
+ * above CONTROL_FORMAT, and appends a message to *why. Such a log cannot be opened or recovered. Otherwise returns 0.
+ */
 MUST_CHECK int replog_check_format(const char *directory, struct text_builder *why);
 
 /* Closes and frees the log asynchronously. If `log` is NULL, calls on_closed immediately. */
 void replog_close(struct replog *log, void (*on_closed)(void *arg), void *arg);
-/* Like replog_close, but the only member of a cluster first stores a snapshot of all entries. If that fails, the
- * entries remain. The callbacks of the options can still run, but must not use the log. */
-void replog_finish(struct replog *log, void (*on_closed)(void *arg), void *arg);

@@ -75,8 +75,8 @@ int replog_machine_replay(const struct replog_machine *machine, const struct log
     for (size_t i = snapshot == NULL ? 0 : snapshot->index - log->before.index; is_readable && i < log->count; i++) {
         struct bytes command;
         if (log->entries[i].type != RAFT_COMMAND) continue;
-        is_readable = decode(&log->entries[i].buf, &command);
-        if (is_readable) (void)machine->apply(machine->self, log->before.index + i + 1, command);
+        is_readable = decode(&log->entries[i].buf, &command) &&
+                      machine->apply(machine->self, log->before.index + i + 1, command) != ERR_UNSUPPORTED;
     }
     if (!is_readable) text_append_cstr(why, UNREADABLE);
     return is_readable ? 0 : ERR_CORRUPT;
@@ -134,16 +134,6 @@ void replog_machine_apply(struct replog *log)
     if (log->applied_index > before && log->is_started && !log->is_fatal) maybe_take_snapshot(log);
 }
 
-bool replog_machine_finish(struct replog *log)
-{
-    if (log->is_taking_snapshot || log->applied_index < core_last_index(&log->core)) return false;
-    if (log->core.snapshot.index == log->applied_index || (log->has_final_snapshot && !log->has_child_died))
-        return true;
-    log->has_final_snapshot = true;
-    take_snapshot(log, count_trailing(log));
-    return false;
-}
-
 bool replog_machine_restore(struct replog *log, const struct raft_snapshot *snapshot)
 {
     if (log->machine.restore(log->machine.self, bytes_of(snapshot->bufs[0].base, snapshot->bufs[0].len)) != 0)
@@ -167,7 +157,6 @@ void replog_machine_on_snapshot_stored(void *self, const struct raft_snapshot *s
     log->has_child_died = status == ERR_CLOSED;
     /* A failure is not fatal because the log still has the entries. The disk may be full, so wait before retrying. */
     if (status == ERR_IO) log->snapshot_retry_index = log->applied_index + log->snapshot_threshold;
-    if (status != 0 && log->is_finishing) replog_step(log);
     if (status != 0) return;
     log->snapshot_bytes = snapshot->bufs[0].len;
     if (trailing > 0)

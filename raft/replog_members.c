@@ -1,6 +1,7 @@
 /* Cluster bootstrap and membership changes. Once all initial members report that they belong to no cluster, the first
  * one creates a single-node cluster and adds the others. Later nodes are added in the same way. A node that lost its
  * disk rejoins under a new Raft id. */
+#include <stddef.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -13,7 +14,8 @@
 
 struct greeting {
     uint8_t is_blank; /* The sender does not belong to any cluster yet. */
-    uint8_t format; /* CONTROL_FORMAT. */
+    uint8_t format; /* The active format, as far as the sender has applied the log. */
+    uint8_t newest_format; /* The sender's CONTROL_FORMAT. The releases of format 10 omit it. */
 };
 
 static bool is_blank(const struct replog *log)
@@ -38,7 +40,9 @@ raft_id replog_member_id(const struct replog *log, uint32_t number)
 
 void replog_members_greet(void *self, struct bytes_buffer *greeting)
 {
-    struct greeting own = {.is_blank = is_blank(self), .format = CONTROL_FORMAT};
+    const struct replog *log = self;
+    struct greeting own = {
+        .is_blank = is_blank(log), .format = (uint8_t)log->directory.format, .newest_format = CONTROL_FORMAT};
     bytes_buffer_append(greeting, &own, sizeof own);
 }
 
@@ -48,14 +52,19 @@ static void record_greeting(struct replog *log, raft_id peer, const struct greet
     if (contact == NULL) return;
     contact->connected_id = peer;
     contact->is_blank = greeting->is_blank != 0;
+    contact->newest_format = greeting->newest_format;
     contact->has_greeted = true;
     replog_arm(log, uv_now(log->loop)); /* The greeting may unblock the bootstrap or a membership change. */
 }
 
-/* Returns NULL, or the reason why the two coordinators cannot work together. Both sides log that reason. */
-static const char *read_greeting(struct bytes in, struct greeting *out)
+/* Returns NULL, or the reason why the two coordinators cannot work together. Both sides log that reason. Their active
+ * formats may differ, because a member that was down learns of a new format from the log. */
+static const char *read_greeting(const struct replog *log, struct bytes in, struct greeting *out)
 {
-    if (bytes_take(&in, out, sizeof *out) && out->format == CONTROL_FORMAT) return NULL;
+    bool is_readable = bytes_take(&in, out, offsetof(struct greeting, newest_format));
+    if (is_readable && !bytes_take(&in, &out->newest_format, sizeof out->newest_format))
+        out->newest_format = out->format;
+    if (is_readable && out->format <= CONTROL_FORMAT && out->newest_format >= log->directory.format) return NULL;
     return "the coordinators run incompatible versions of perun. " VERSION_MISMATCH_ADVICE;
 }
 
@@ -70,7 +79,7 @@ bool replog_members_on_greeting(void *self, raft_id peer, const char *address, s
     struct replog *log = self;
     struct greeting theirs = {0};
     uint32_t number = transport_number(peer);
-    const char *mismatch = read_greeting(greeting, &theirs);
+    const char *mismatch = read_greeting(log, greeting, &theirs);
     char why[200] = "";
     if (mismatch != NULL)
         (void)snprintf(why, sizeof why, "%s", mismatch);
@@ -102,9 +111,31 @@ bool replog_members_on_greeting(void *self, raft_id peer, const char *address, s
 const char *replog_members_on_response(void *self, raft_id peer, struct bytes response)
 {
     struct greeting theirs;
-    const char *mismatch = read_greeting(response, &theirs);
+    const char *mismatch = read_greeting(self, response, &theirs);
     if (mismatch == NULL) record_greeting(self, peer, &theirs);
     return mismatch;
+}
+
+bool replog_peers_support(const struct replog *log, uint32_t format)
+{
+    for (uint32_t number = 1; number <= LIMIT_RAFT_NODES_MAX; number++) {
+        bool is_member = log->wanted[number].is_wanted && !log->wanted[number].is_removed;
+        if (is_member && log->contacts[number].has_greeted && log->contacts[number].newest_format < format)
+            return false;
+    }
+    return true;
+}
+
+int replog_raise_format(struct replog *log, uint32_t format, struct text_builder *why)
+{
+    if (format > log->directory.format) {
+        log->directory.format = format;
+        log->is_marker_outdated = true;
+        log_event(EVENT_FORMAT_RAISED, "format=%u", format);
+    }
+    int rc = log->is_marker_outdated ? directory_mark_used(&log->directory, why) : 0;
+    log->is_marker_outdated = rc != 0;
+    return rc;
 }
 
 /* ---- Bootstrap ---- */

@@ -1,8 +1,11 @@
 /* Downloads the state of a replaced shard from a worker, and the state in a restored backup from a coordinator. Both
  * are fetched over HTTP in chunks, so that a large transfer does not delay other work. */
 
+#include <stdio.h>
+
 #include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/base/version.h"
 #include "common/net/http_client.h"
 #include "worker/node_internal.h"
 
@@ -102,7 +105,12 @@ static void request_chunk(void *arg)
     OWNED(text_builder) url = {0};
     net_timer_stop(&fetch->timer);
     text_append_format(&url, "%s&from=%zu", fetch->url, fetch->state.length);
+    char number[16];
+    (void)snprintf(number, sizeof number, "%u", STANDBY_PROTOCOL);
+    struct http_header protocol = {STANDBY_PROTOCOL_HEADER, number};
     fetch->request = http_client_start(fetch->owner->loop, &(struct http_call){.method = HTTP_GET,
+                                                                               .headers = &protocol,
+                                                                               .headers_count = 1,
                                                                                .url = text_builder_cstr(&url),
                                                                                .timeout_ms = CHUNK_TIMEOUT_MS,
                                                                                .on_done = on_done,

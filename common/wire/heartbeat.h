@@ -58,7 +58,8 @@ struct wire_heartbeat {
     uint32_t conditions_count;
     /* The remaining fields are used only over REST. */
     uint64_t incarnation; /* 0 if not provided. */
-    uint32_t format; /* The worker's CONTROL_FORMAT, or 0 if not provided. Sent only over REST. */
+    uint32_t
+        format; /* See wire_identity.format. Sent only over REST, where the coordinators of format 10 require it. */
     bool has_running; /* `running` is present. Each of its entries is handled like a Report message. */
     const struct run_report *running;
     uint32_t running_count;

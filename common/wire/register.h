@@ -16,7 +16,7 @@ struct wire_identity {
     const char *token; /* See common/net/ticket.h. NULL if the worker has no API key. */
     const char *address; /* URL of the worker's API. Optional over WebSocket. */
     const char *version; /* May be NULL. */
-    uint32_t format; /* The worker's CONTROL_FORMAT, or 0 if not provided. */
+    uint32_t format; /* The oldest format that the worker supports, or 0 if not provided. */
     uint64_t incarnation; /* Wall-clock time of process start in milliseconds, or 0 if not provided. */
     bool has_capacity;
     struct wire_capacity capacity;

@@ -5,6 +5,7 @@
 #include <stdio.h>
 
 #include "common/base/version.h"
+#include "coordinator/control/state/formats.h"
 
 #define HOUR_MS 3600000u
 
@@ -52,9 +53,11 @@ const char *join_refusal(const struct wire_identity *identity, const struct join
     const char *code = auth_worker_refusal(context->keys, text_of(identity->api_key), id,
                                            worker == NULL ? NULL : worker->api_key, why);
     if (code != NULL) return code;
-    if (identity->format != 0 && identity->format != CONTROL_FORMAT) {
-        text_append_format(why, "worker %s runs %s version of perun than the coordinator (format %u, not %u). %s", id,
-                           identity->format < CONTROL_FORMAT ? "an older" : "a newer", identity->format, CONTROL_FORMAT,
+    bool is_older = (identity->format != 0 && identity->format < CONTROL_FORMAT_OLDEST) ||
+                    version_formats(identity->version).control < control_format(context->control);
+    if (is_older || identity->format > CONTROL_FORMAT) {
+        text_append_format(why, "worker %s runs %s version of perun than the cluster, which has format %u. %s", id,
+                           is_older ? "an older" : "a newer", control_format(context->control),
                            VERSION_MISMATCH_ADVICE);
         return "incompatible_version";
     }

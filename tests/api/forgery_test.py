@@ -182,7 +182,9 @@ def download_state(worker, pipeline):
 
     def attempt():
         try:
-            with urllib.request.urlopen(url) as response:
+            with urllib.request.urlopen(
+                urllib.request.Request(url, headers={"x-perun-standby-protocol": "99"})
+            ) as response:
                 return response.status, response.read()
         except urllib.error.HTTPError as error:
             is_refused = any("belongs to another pipeline" in line for line in worker.process.lines)

@@ -459,6 +459,32 @@ def test_pipeline_keeps_running_when_the_standby_has_an_incompatible_version(rig
     assert series(one, "standby_in_sync") == [0]
 
 
+def test_standby_follows_a_primary_of_the_previous_release(rig, tampered):
+    (broker, (one, two), traffic), (pipeline, link, url) = rig, tampered
+    responses = []
+    link.to_target = lambda data: re.sub(rb"perun-standby-\d+", b"perun-standby-10", data)
+    link.from_target = lambda data: responses.append(data) or data
+    assign_standby(pipeline, broker, one, two, 1, url)
+    one.coordinator.wait("Report", pipeline_id=pipeline, standby=2)
+    assert b"upgrade: perun-standby-10\r\n" in b"".join(responses)
+    traffic.publish()
+    traffic.check()
+
+
+def test_state_of_a_replaced_shard_is_withheld_from_an_older_worker(rig):
+    """That worker retries after status 503. After any other error, it would continue without the state."""
+    broker, (one, _), traffic = rig
+    pipeline = str(uuid.uuid4())
+    one.run(pipeline, 1, broker)
+    one.coordinator.send({"type": "Revoke", "index": 9, "pipeline_id": pipeline, "epoch": 1})
+    one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, state="stopped")
+    api, path = Api(one.url), f"/api/v1/pipelines/{pipeline}/state?epoch=1&for=2&from=0"
+    wait_until(lambda: api.get(path, headers={"x-perun-standby-protocol": "11"}).status == 200, what="the state")
+    for headers in {}, {"x-perun-standby-protocol": "10"}:
+        response = api.get(path, headers=headers)
+        assert response.status == 503 and "older version" in response.json["error"]
+
+
 def test_distant_standby_gets_in_sync_while_inputs_keep_arriving(rig, tampered):
     (broker, (one, two), traffic), (pipeline, link, url) = rig, tampered
     is_in_sync = threading.Event()

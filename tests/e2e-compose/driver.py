@@ -355,7 +355,7 @@ class GuideProject(Project):
 
 
 def check_upgrades(parent, note, is_site):
-    """Follow the guides under traffic, first to a version with the same format and then past a refused directory."""
+    """Follow the guides under traffic, first to a new version and then past a refused directory."""
     cluster_variables, site_variables, save = guide_blocks("backup.md", "Back up with Compose")
     _, upgrade_cluster, upgrade_site = guide_blocks("upgrade.md", "Upgrade with Compose")
     parent.clear()
@@ -376,7 +376,7 @@ def check_upgrades(parent, note, is_site):
             check_up_replaces_nothing(project)
 
         project.shell(MAKE_DIRECTORIES_OBSOLETE)
-        advice = '"Upgrade with Compose"'
+        advice = "written by an older version"
         wait_until(lambda: advice in project.shell("docker compose logs $first"), 60, "the refusal", every=0.5)
         image = project.build()
         for step in guide_blocks("backup.md", "Restore with Compose"):

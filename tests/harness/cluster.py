@@ -4,6 +4,7 @@ A backend decides where the nodes run: `Processes` in this file, or `Containers`
 import os
 import pathlib
 import shutil
+import subprocess
 import tempfile
 
 from . import wall
@@ -29,6 +30,15 @@ TLS_FILES = {
 def binary():
     """Returns the path of the perun binary under test, which is PERUN_BINARY or the release build."""
     return os.path.abspath(os.environ.get("PERUN_BINARY") or ROOT / "build/release/perun")
+
+
+def binary_with_version(folder, number):
+    """Returns a copy of the binary that reports another version of the same length. Patching it needs no compiler."""
+    own, path = subprocess.check_output([binary(), "--version"]).split()[1], folder / f"perun-{number}"
+    assert len(own) == len(number)
+    path.write_bytes(pathlib.Path(binary()).read_bytes().replace(own + b"\0", number.encode() + b"\0"))
+    path.chmod(0o755)
+    return str(path)
 
 
 def pipeline_specs(pipelines):

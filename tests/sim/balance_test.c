@@ -23,9 +23,9 @@ TEST(leader_change_does_not_delay_rebalancing_to_a_rejoined_worker)
     sim_trace_clear(cluster->sim);
     sim_run_ms(cluster->sim, 30000);
     CHECK(cluster_is_converged(cluster));
-    CHECK_TRACE(cluster->sim, "[310005] c2 migration_started p0 w1>w3@2 rebalance\n"
-                              "[310005] c2 migration_started p1 w2>w3@2 rebalance\n"
-                              "[310088] c2 migration_completed p1 w2>w3@2\n"
-                              "[310100] c2 migration_completed p0 w1>w3@2\n");
+    CHECK_TRACE(cluster->sim, "[310004] c2 migration_started p0 w1>w3@2 rebalance\n"
+                              "[310004] c2 migration_started p1 w2>w3@2 rebalance\n"
+                              "[310067] c2 migration_completed p1 w2>w3@2\n"
+                              "[310110] c2 migration_completed p0 w1>w3@2\n");
     cluster_free(cluster);
 }

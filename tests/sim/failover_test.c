@@ -36,12 +36,12 @@ TEST(killed_worker_fails_over_within_250_ms)
     sim_kill_worker(cluster->sim, "w1");
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 1000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 250);
-    CHECK_TRACE(cluster->sim, "[1538] c1 worker_lost w1\n"
-                              "[1538] c1 migration_started p0 w1>w2@2 failover\n"
-                              "[1538] c1 migration_started p3 w1>w3@2 failover\n"
-                              "[1577] c1 migration_completed p3 w1>w3@2\n"
-                              "[1586] c1 migration_completed p0 w1>w2@2\n"
-                              "[1586] c1 worker_unhealthy w1\n");
+    CHECK_TRACE(cluster->sim, "[1537] c1 worker_lost w1\n"
+                              "[1537] c1 migration_started p0 w1>w2@2 failover\n"
+                              "[1537] c1 migration_started p3 w1>w3@2 failover\n"
+                              "[1560] c1 migration_completed p3 w1>w3@2\n"
+                              "[1562] c1 migration_completed p0 w1>w2@2\n"
+                              "[1562] c1 worker_unhealthy w1\n");
     cluster_free(cluster);
 }
 
@@ -59,9 +59,9 @@ TEST(frozen_worker_times_out_and_rejoins_without_pipelines)
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 2000);
     CHECK_TRACE(cluster->sim, "[2470] c1 worker_lost w2\n"
                               "[2470] c1 migration_started p1 w2>w1@2 failover\n"
-                              "[2539] c1 migration_completed p1 w2>w1@2\n"
-                              "[2539] c1 worker_unhealthy w2\n"
-                              "[3044] c1 worker_recovered w2\n");
+                              "[2484] c1 migration_completed p1 w2>w1@2\n"
+                              "[2484] c1 worker_unhealthy w2\n"
+                              "[3045] c1 worker_recovered w2\n");
     cluster_free(cluster);
 }
 
@@ -114,10 +114,10 @@ static struct cluster *killed_with_the_leader(const char *worker)
 TEST(new_leader_fails_over_a_worker_killed_with_the_old_leader)
 {
     struct cluster *cluster = killed_with_the_leader("w2");
-    CHECK_TRACE(cluster->sim, "[2574] c1 worker_lost w2\n"
-                              "[2574] c1 migration_started p1 w2>w1@2 failover\n"
-                              "[2590] c1 migration_completed p1 w2>w1@2\n"
-                              "[2590] c1 worker_unhealthy w2\n");
+    CHECK_TRACE(cluster->sim, "[2573] c1 worker_lost w2\n"
+                              "[2573] c1 migration_started p1 w2>w1@2 failover\n"
+                              "[2589] c1 migration_completed p1 w2>w1@2\n"
+                              "[2589] c1 worker_unhealthy w2\n");
     cluster_free(cluster);
 }
 
@@ -158,11 +158,11 @@ TEST(isolated_worker_fails_over_and_rejoins_without_pipelines)
     sim_run_ms(cluster->sim, 2000);
     sim_heal_all(cluster->sim);
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 3000));
-    CHECK_TRACE(cluster->sim, "[2481] c1 worker_lost w1\n"
-                              "[2481] c1 migration_started p0 w1>w2@2 failover\n"
-                              "[2550] c1 migration_completed p0 w1>w2@2\n"
-                              "[2550] c1 worker_unhealthy w1\n"
-                              "[3546] c1 worker_recovered w1\n");
+    CHECK_TRACE(cluster->sim, "[2468] c1 worker_lost w1\n"
+                              "[2468] c1 migration_started p0 w1>w2@2 failover\n"
+                              "[2539] c1 migration_completed p0 w1>w2@2\n"
+                              "[2539] c1 worker_unhealthy w1\n"
+                              "[3547] c1 worker_recovered w1\n");
     cluster_free(cluster);
 }
 
@@ -242,8 +242,8 @@ TEST(drained_worker_hands_over_all_pipelines)
     CHECK(cluster_is_converged(cluster));
     CHECK_TRACE(cluster->sim, "[1544] c1 worker_draining w1\n"
                               "[1549] c1 migration_started p0 w1>w2@2 drain\n"
-                              "[1640] c1 migration_completed p0 w1>w2@2\n"
-                              "[1640] c1 worker_drained w1\n");
+                              "[1615] c1 migration_completed p0 w1>w2@2\n"
+                              "[1615] c1 worker_drained w1\n");
     cluster_free(cluster);
 }
 
@@ -259,16 +259,18 @@ TEST(first_worker_to_return_after_a_total_outage_takes_over)
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 2000));
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 500);
     CHECK_TRACE(cluster->sim, "[1544] c1 worker_lost w1\n"
-                              "[1544] c1 placement_failed g/p0 w1@1\n"
-                              "[1545] c1 worker_lost w2\n"
-                              "[1545] c1 placement_failed g/p1 w2@1\n"
-                              "[6604] c1 worker_unhealthy w1\n"
-                              "[6606] c1 worker_unhealthy w2\n"
+                              "[1544] c1 migration_started p0 w1>w2@2 failover\n"
+                              "[1549] c1 worker_lost w2\n"
+                              "[1549] c1 migration_failed p0 w1>w2@2 the target worker was lost\n"
+                              "[1549] c1 placement_failed g/p0 w1@1\n"
+                              "[1549] c1 placement_failed g/p1 w2@1\n"
+                              "[6605] c1 worker_unhealthy w1\n"
+                              "[6607] c1 worker_unhealthy w2\n"
                               "[7551] c1 worker_recovered w2\n"
-                              "[7556] c1 placement_assigned g/p0 w2@2\n"
-                              "[7556] c1 placement_assigned g/p1 w2@2\n"
-                              "[7617] c1 placement_running g/p1 w2@2\n"
-                              "[7628] c1 placement_running g/p0 w2@2\n");
+                              "[7555] c1 placement_assigned g/p0 w2@3\n"
+                              "[7555] c1 placement_assigned g/p1 w2@2\n"
+                              "[7578] c1 placement_running g/p0 w2@3\n"
+                              "[7601] c1 placement_running g/p1 w2@2\n");
     cluster_free(cluster);
 }
 

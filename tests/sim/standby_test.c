@@ -31,10 +31,10 @@ TEST(standby_takes_over_from_a_killed_worker)
     sim_trace_clear(cluster->sim);
     sim_kill_worker(cluster->sim, "w1");
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 1000));
-    CHECK_TRACE(cluster->sim, "[1542] c1 worker_lost w1\n"
-                              "[1542] c1 migration_started p0 w1>w2@2 failover\n"
-                              "[1553] c1 migration_completed p0 w1>w2@2\n"
-                              "[1553] c1 worker_unhealthy w1\n");
+    CHECK_TRACE(cluster->sim, "[1843] c1 worker_lost w1\n"
+                              "[1843] c1 migration_started p0 w1>w2@2 failover\n"
+                              "[1854] c1 migration_completed p0 w1>w2@2\n"
+                              "[1854] c1 worker_unhealthy w1\n");
     CHECK_INT(states_lost(cluster), 0);
     cluster_free(cluster);
 }

@@ -300,7 +300,7 @@ void agent_complete_frame(struct agent *agent, struct ws_frame *frame)
         frame->identify.address = address_of(agent);
         frame->identify.token = agent->token;
         frame->identify.version = agent->version;
-        frame->identify.format = CONTROL_FORMAT;
+        frame->identify.format = CONTROL_FORMAT_OLDEST;
         frame->identify.has_labels = true;
         frame->identify.labels = agent->labels;
         frame->identify.labels_count = agent->labels_count;

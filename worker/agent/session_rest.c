@@ -120,7 +120,7 @@ void session_rest_tick(struct session *s)
     heartbeat->has_desired_index = true;
     heartbeat->desired_index = s->waiting_confirms > 0 ? 0 : s->desired_index;
     heartbeat->incarnation = s->incarnation;
-    heartbeat->format = CONTROL_FORMAT;
+    heartbeat->format = CONTROL_FORMAT_OLDEST;
     heartbeat->has_running = true;
     heartbeat->running = session_work_running(s, true, &heartbeat->running_count);
     s->rest.is_waiting = true;

@@ -3,6 +3,7 @@
 #include <stdio.h>
 
 #include "common/base/base64.h"
+#include "common/base/version.h"
 #include "common/net/ticket.h"
 #include "worker/api/call.h"
 
@@ -26,6 +27,13 @@ static void respond_chunk(struct call *call, const struct host_share_chunk *chun
     call_respond(call, 200, "application/octet-stream",
                  text_slice((const char *)chunk->bytes.data, chunk->bytes.length));
 }
+static bool is_reader_current(const struct call *call)
+{
+    struct text header;
+    uint64_t protocol;
+    return http_request_header(call->http, STANDBY_PROTOCOL_HEADER, &header) &&
+           text_parse_u64(header, UINT32_MAX, &protocol) == 0 && protocol >= STANDBY_PROTOCOL;
+}
 void worker_api_pipeline_state(struct call *call)
 {
     struct host_share_request request = {0};
@@ -37,6 +45,11 @@ void worker_api_pipeline_state(struct call *call)
     }
     if (!has_ticket(call, &request)) {
         call_fail(call, 401, "invalid_api_key", "this request requires a valid ticket from a coordinator");
+        return;
+    }
+    /* After any other status, the requesting worker would continue without this state. */
+    if (!is_reader_current(call)) {
+        call_fail(call, 503, "not_ready", "the requesting worker runs an older version of perun; upgrade it");
         return;
     }
     switch (host_read_share(call->api->backend.host, call->id, &request, &chunk)) {
@@ -53,15 +66,18 @@ void worker_api_pipeline_state(struct call *call)
 void worker_api_pipeline_standby(struct call *call)
 {
     struct host_share_request request = {0};
+    const char *protocol = http_request_wants_protocol(call->http, REPLICATION_PROTOCOL_PREVIOUS)
+                               ? REPLICATION_PROTOCOL_PREVIOUS
+                               : REPLICATION_PROTOCOL;
     if (!call_query_u64(call, "epoch", &request.epoch) || !call_query_u64(call, "for", &request.for_epoch)) {
         call_fail(call, 400, "invalid_parameter", "the query parameters `epoch` and `for` must be numbers");
     } else if (!has_ticket(call, &request)) {
         call_fail(call, 401, "invalid_api_key", "this request requires a valid ticket from a coordinator");
-    } else if (!http_request_wants_protocol(call->http, REPLICATION_PROTOCOL)) {
+    } else if (!http_request_wants_protocol(call->http, protocol)) {
         call_fail(call, 426, "upgrade_required",
                   "the workers run different versions; this worker requires the protocol %s", REPLICATION_PROTOCOL);
     } else {
-        int rc = host_accept_replication(call->api->backend.host, call->id, request.for_epoch, call->http);
+        int rc = host_accept_replication(call->api->backend.host, call->id, request.for_epoch, call->http, protocol);
         if (rc == 0)
             call_upgraded(call);
         else if (rc == ERR_BUSY)

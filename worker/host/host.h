@@ -148,9 +148,10 @@ void host_replace_placeholders(struct host *host, const struct run_assignment *s
 /* Applies a change to a paused standby assignment. It reports its status again if must_reach_brokers changed. */
 void host_update_standby(struct host *host, const struct run_assignment *spec);
 /* Accepts a primary's replication connection for the local standby at `epoch`. On success, the request becomes a tunnel
- * and must not be used again. Returns ERR_NOT_FOUND if there is no such standby and ERR_BUSY if it is not ready. */
+ * and must not be used again. Returns ERR_NOT_FOUND if there is no such standby and ERR_BUSY if it is not ready.
+ * `protocol` is the static Upgrade token of the response. */
 MUST_CHECK int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t epoch,
-                                       struct http_request *request);
+                                       struct http_request *request, const char *protocol);
 
 /* ---- Status and counters ---- */
 

@@ -161,6 +161,7 @@ struct tunnel_task {
     struct thread_task task;
     struct standby_link *link;
     struct net_detached_stream tunnel;
+    const char *protocol;
 };
 static bool is_dropped(const struct standby_session *session)
 {
@@ -301,17 +302,18 @@ static void on_failed(void *self, enum replication_status status) /* Runs on the
 static void on_tunnel_task(struct thread_task *task) /* Runs on the data thread. */
 {
     struct tunnel_task *request = container_of(task, struct tunnel_task, task);
-    standby_link_accept(request->link, request->tunnel);
+    standby_link_accept(request->link, request->tunnel, request->protocol);
     free(request);
 }
-static void pass_tunnel(const struct standby_session *session, struct net_detached_stream tunnel)
+static void pass_tunnel(const struct standby_session *session, struct net_detached_stream tunnel, const char *protocol)
 {
     if (session->phase != STANDBY_REPLICATING) {
         net_detached_stream_close(tunnel);
         return;
     }
     struct tunnel_task *task = mem_zalloc(sizeof *task);
-    *task = (struct tunnel_task){.task.run = on_tunnel_task, .link = session->link, .tunnel = tunnel};
+    *task =
+        (struct tunnel_task){.task.run = on_tunnel_task, .link = session->link, .tunnel = tunnel, .protocol = protocol};
     data_thread_post(session->thread, &task->task);
 }
 static struct standby_session *standby_session_new(struct pipeline_slot *slot)
@@ -340,7 +342,8 @@ bool host_has_primary(const struct host *host, const char *pipeline_id)
     const struct standby_session *session = slot == NULL ? NULL : slot->standby_session;
     return session != NULL && session->phase == STANDBY_REPLICATING && standby_link_is_connected(session->link);
 }
-int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request)
+int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request,
+                            const char *protocol)
 {
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL || slot->epoch != epoch || !slot->is_standby) return ERR_NOT_FOUND;
@@ -354,6 +357,6 @@ int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t
         if (!copy_store_protect(&host->copies, slot_copy(slot))) return ERR_BUSY;
         slot->standby_session = standby_session_new(slot);
     }
-    pass_tunnel(slot->standby_session, http_tunnel_open(request));
+    pass_tunnel(slot->standby_session, http_tunnel_open(request), protocol);
     return 0;
 }

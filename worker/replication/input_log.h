@@ -11,9 +11,11 @@
 #include "common/base/version.h"
 #include "worker/connectors/api/record.h"
 
-/* The HTTP Upgrade token. */
-#define REPLICATION_PROTOCOL "perun-standby-10"
-_Static_assert(CONTROL_FORMAT == 10, "the number in REPLICATION_PROTOCOL is CONTROL_FORMAT");
+/* The HTTP Upgrade token. A primary offers only this one, so that no older worker receives its records. A standby also
+ * accepts the token of the previous release. */
+#define REPLICATION_PROTOCOL "perun-standby-11"
+#define REPLICATION_PROTOCOL_PREVIOUS "perun-standby-10"
+_Static_assert(STANDBY_PROTOCOL == 11, "the number in REPLICATION_PROTOCOL is STANDBY_PROTOCOL");
 
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "records, snapshots and journals are little-endian");
 

@@ -182,9 +182,9 @@ struct standby_link *standby_link_new(struct replication *replication)
     replication->standby_link = link;
     return link;
 }
-void standby_link_accept(struct standby_link *link, struct net_detached_stream tunnel)
+void standby_link_accept(struct standby_link *link, struct net_detached_stream tunnel, const char *protocol)
 {
-    static const char upgrade_response[] = HTTP_TUNNEL_RESPONSE(REPLICATION_PROTOCOL);
+    OWNED(text_builder) response = {0};
     drop(link);
     if (is_busy(link) || tunnel.fd < 0) { /* Reject the tunnel. The primary will reconnect. */
         net_detached_stream_close(tunnel);
@@ -196,7 +196,8 @@ void standby_link_accept(struct standby_link *link, struct net_detached_stream t
     standby_start(link->replication);
     link->tcp = net_stream_attach(&link->replication->thread->loop, tunnel, &tcp_events, link);
     link->is_connected = true;
-    bytes_buffer_append(net_stream_out(link->tcp), upgrade_response, sizeof upgrade_response - 1);
+    text_append_format(&response, HTTP_TUNNEL_RESPONSE("%s"), protocol);
+    bytes_buffer_append(net_stream_out(link->tcp), response.data, response.length);
     net_stream_flush(link->tcp);
 }
 bool standby_link_is_connected(const struct standby_link *link)

@@ -11,8 +11,9 @@ struct standby_link;
 /* Creates a link that the caller owns. Borrows `replication` until standby_link_close completes. May be called on any
  * thread. */
 struct standby_link *standby_link_new(struct replication *replication);
-/* Takes ownership of the tunnel and replaces the previous one. Replication restarts with a snapshot. */
-void standby_link_accept(struct standby_link *link, struct net_detached_stream tunnel);
+/* Takes ownership of the tunnel and replaces the previous one. Replication restarts with a snapshot.
+ * `protocol` is the Upgrade token of the response. */
+void standby_link_accept(struct standby_link *link, struct net_detached_stream tunnel, const char *protocol);
 /* May be called on any thread, until standby_link_close is called. */
 bool standby_link_is_connected(const struct standby_link *link);
 /* Stops acknowledging records and releases the link. `done` runs, possibly before this function returns, when the

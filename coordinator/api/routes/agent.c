@@ -5,6 +5,7 @@
 #include "common/base/mem.h"
 #include "common/base/version.h"
 #include "coordinator/api/handler.h"
+#include "coordinator/control/state/formats.h"
 #include "coordinator/sessions/push.h"
 #include "coordinator/sessions/ws_hub.h"
 #include "coordinator/sessions/ws_join.h"
@@ -178,8 +179,10 @@ static const struct worker *worker_of_heartbeat(struct request *req, const struc
     const char *id = req->args[0];
     const struct worker *worker = control_worker(control, id);
     const struct removed_worker *removed = control_removed_worker(control, id);
-    /* A REST session outlasts a restart of the coordinators. A worker of another format must register again. */
-    if (worker != NULL && (text_of(worker->version).length == 0 || heartbeat->format == CONTROL_FORMAT)) return worker;
+    /* A REST session outlasts an upgrade of the coordinators. A worker without the active format must register again.
+     */
+    bool is_current = worker != NULL && worker_supports_format(worker, control_format(control));
+    if (is_current && (text_of(worker->version).length == 0 || heartbeat->format != 0)) return worker;
     if (worker == NULL && removed != NULL && heartbeat->incarnation <= removed->incarnation)
         request_fail(req, 410, "worker_deleted", "Worker '%s' was deleted", id);
     else

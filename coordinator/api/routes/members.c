@@ -7,6 +7,7 @@
 #include "common/base/mem.h"
 #include "common/net/http_client.h"
 #include "coordinator/api/handler.h"
+#include "coordinator/control/state/formats.h"
 #include "coordinator/sessions/peer_health.h"
 #include "coordinator/sessions/peer_http.h"
 
@@ -148,6 +149,12 @@ static void put_members(struct json_writer *w, const struct backend *backend)
     json_field_u64(w, "quorum", quorum);
     json_field_u64(w, "failures_tolerated", healthy > quorum ? healthy - quorum : 0);
     json_field_bool(w, "one_machine", control_is_one_machine(control));
+    json_field_u64(w, "format", control_format(control));
+    OWNED(text_list) older = {0};
+    (void)control_older_nodes(control, CONTROL_FORMAT, &older);
+    json_field_array(w, "older_nodes");
+    for (uint32_t i = 0; i < older.count; i++) json_put_cstr(w, older.items[i]);
+    json_end_array(w);
 }
 
 static void respond_members(struct request *req)

@@ -5,6 +5,7 @@
 
 #include "common/base/mem.h"
 #include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/formats.h"
 #include "coordinator/control/state/snapshot_fields.h"
 
 _Static_assert(LIMIT_RAFT_NODES_MAX == 16,
@@ -139,6 +140,16 @@ static int apply_retention_set(struct change *change, const struct command_reten
     };
     if (!retention_is_valid(&retention)) return ERR_INVALID;
     change->c->retention = retention;
+    return 0;
+}
+
+/* Format 11 needs no conversion, because its fields start as zeros. */
+static int apply_format_raised(struct change *change, const struct command_format_raised *cmd)
+{
+    struct control *c = change->c;
+    if (cmd->format > CONTROL_FORMAT) return ERR_UNSUPPORTED;
+    if (cmd->format <= control_format(c) || control_older_nodes(c, cmd->format, NULL) > 0) return ERR_STALE;
+    c->raised_format = cmd->format;
     return 0;
 }
 

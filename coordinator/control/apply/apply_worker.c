@@ -4,6 +4,7 @@
 
 #include "common/base/mem.h"
 #include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/formats.h"
 #include "coordinator/control/state/snapshot_fields.h"
 
 #define MAX_PIPELINES_DEFAULT 100u
@@ -101,6 +102,8 @@ static int check_join(const struct change *change, const struct worker *worker, 
                       uint64_t incarnation)
 {
     if (cmd->id == NULL || cmd->session == 0) return ERR_INVALID;
+    /* The worker was admitted before the format was raised. */
+    if (version_formats(cmd->version).control < control_format(change->c)) return ERR_STALE;
     const struct removed_worker *removed = control_removed_worker(change->c, cmd->id);
     if (removed != NULL && incarnation <= removed->incarnation) return ERR_REFUSED;
     if (worker == NULL) return is_at_limit(change->c->workers.count, cmd->workers_max) ? ERR_FULL : 0;

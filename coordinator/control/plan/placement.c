@@ -5,7 +5,9 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
+#include "coordinator/control/state/copies.h"
 #include "coordinator/control/state/dependencies.h"
+#include "coordinator/control/state/formats.h"
 
 const char *placement_obstacle_text(enum placement_obstacle obstacle)
 {
@@ -18,6 +20,7 @@ const char *placement_obstacle_text(enum placement_obstacle obstacle)
     case PLACEMENT_LABELS: return "labels do not match";
     case PLACEMENT_FULL: return "full";
     case PLACEMENT_FLAPPING: return "flapping";
+    case PLACEMENT_OLDER: return "its version of perun is too old to read the state";
     }
     UNREACHABLE();
 }
@@ -80,10 +83,12 @@ void placement_init(struct placement *p, const struct control *c, uint64_t wall_
         const struct worker *worker = entry->value;
         bool has_just_recovered = worker->lost_at_ms != 0 && !worker->was_loss_planned &&
                                   placement_is_recent(p, worker->status_since_ms, PLACEMENT_STEADY_MS);
-        p->candidates[p->count++] = (struct placement_candidate){.worker = worker,
-                                                                 .load = worker_load(worker),
-                                                                 .standbys = worker->standbys_count,
-                                                                 .is_unsteady = has_just_recovered};
+        p->candidates[p->count++] =
+            (struct placement_candidate){.worker = worker,
+                                         .standby_protocol = version_formats(worker->version).standby,
+                                         .load = worker_load(worker),
+                                         .standbys = worker->standbys_count,
+                                         .is_unsteady = has_just_recovered};
     }
     if (p->count > 1) qsort(p->candidates, p->count, sizeof *p->candidates, compare_candidates);
     hold_back_flapping(p);
@@ -260,6 +265,7 @@ static bool may_stay(const struct placement_candidate *candidate, const struct p
 
 /* Ranking rules in priority order. The first rule that distinguishes two candidates decides. */
 enum rule {
+    RULE_VERSION,
     RULE_DEPENDENCIES,
     RULE_AVOID,
     RULE_SUSPECTS,
@@ -300,6 +306,9 @@ static int compare_dependencies(const struct placement *p, const struct placemen
 static bool is_better(struct placement *p, const struct placement_candidate *a, const struct placement_candidate *b,
                       const struct placement_request *request, enum rule *rule)
 {
+    *rule = RULE_VERSION;
+    if (request->instance == NULL && a->standby_protocol != b->standby_protocol)
+        return a->standby_protocol > b->standby_protocol;
     int dependencies = compare_dependencies(p, a, b, request);
     *rule = RULE_DEPENDENCIES;
     if (dependencies != 0) return dependencies < 0;
@@ -337,13 +346,22 @@ static bool can_host_standby(const struct placement_candidate *candidate, const 
            candidate->syncs_to < PLACEMENT_SYNCS_MAX;
 }
 
+/* Returns the worker that would send the instance's state, or NULL. */
+static const struct placement_candidate *find_source(const struct placement *p, const struct placement_request *request)
+{
+    if (request->instance == NULL) return NULL;
+    return placement_find(p, copies_source(p->control, instance_host(request->instance)));
+}
+
 static struct placement_candidate *choose(struct placement *p, const struct placement_request *request)
 {
     enum rule rule;
     struct placement_candidate *best = NULL;
     const char *affinity = request->pipeline->worker_affinity;
+    const struct placement_candidate *source = find_source(p, request);
     for (uint32_t i = 0; i < p->count; i++) {
         struct placement_candidate *candidate = &p->candidates[i];
+        if (source != NULL && candidate->standby_protocol < source->standby_protocol) continue;
         if (placement_obstacle(candidate, request->pipeline) != PLACEMENT_FREE ||
             (request->is_prime_suspect && candidate->prime_suspects > 0))
             continue;
@@ -380,6 +398,7 @@ static void explain_choice(struct placement *p, const struct placement_request *
         text_append_format(request->reason, "least loaded of %u eligible", eligible);
     else
         text_append_format(request->reason, "%s is less loaded, but ", idlest->worker->id);
+    if (rule == RULE_VERSION) text_append_cstr(request->reason, "runs an older version of perun");
     if (rule == RULE_DEPENDENCIES) text_append_cstr(request->reason, "lacks a secret, file or library");
     if (rule == RULE_STEADY) text_append_cstr(request->reason, "has only just reconnected");
     if (rule == RULE_REACHES)
@@ -431,7 +450,7 @@ static int choose_and_reserve(struct placement *p, const struct placement_reques
     if (chosen != NULL)
         reserve(p, chosen, request);
     else if (request->pipeline->worker_selector.count == 0 && request->allowed == NULL && request->primary == NULL &&
-             !request->is_prime_suspect)
+             !request->is_prime_suspect && find_source(p, request) == NULL)
         p->is_exhausted = true; /* Skip the scan for the remaining instances in this plan. */
     for (uint32_t i = 0; is_replicated && i < p->count; i++) p->candidates[i].siblings = 0;
     return chosen == NULL ? -1 : (int)(chosen - p->candidates);

@@ -1,8 +1,9 @@
-/* Chooses a worker for an instance. A worker is eligible if it is ready, matches the label selector and has capacity.
- * Eligible workers are ranked by these preferences, in order:
+/* Chooses a worker for an instance. A worker is eligible if it is ready, matches the label selector, has capacity and
+ * can read the instance's state. Eligible workers are ranked by these preferences, in order:
  * 1. The instance's current worker.
  * 2. The worker named by worker_affinity.
- * 3. Workers that have the pipeline's dependencies, are stable and can reach its connectors.
+ * 3. Workers that have the pipeline's dependencies, are stable and can reach its connectors. A deployment first prefers
+ *    the newest release, because the instance may have to take over the state of any other worker.
  * 4. Fewer replicas of the same pipeline.
  * 5. Fewer primaries per core. For a standby, fewer standbys of the same primary's worker per core, which spreads the
  *    takeovers after that worker is lost.
@@ -23,7 +24,8 @@ enum placement_obstacle {
     PLACEMENT_DEAD,
     PLACEMENT_LABELS,
     PLACEMENT_FULL,
-    PLACEMENT_FLAPPING
+    PLACEMENT_FLAPPING,
+    PLACEMENT_OLDER /* The worker cannot read the instance's state. placement_obstacle does not check this. */
 };
 /* Returns a static description such as "draining" or "full". */
 const char *placement_obstacle_text(enum placement_obstacle obstacle);
@@ -35,6 +37,7 @@ struct plan_use { /* The cluster connectors that a pipeline uses. */
 
 struct placement_candidate {
     const struct worker *worker;
+    uint32_t standby_protocol; /* The STANDBY_PROTOCOL of the worker's release. */
     uint32_t load; /* Current and planned instances, including standbys. */
     uint32_t standbys; /* Standbys included in `load`. They can be evicted for other instances. */
     uint32_t syncs_to, syncs_from; /* Initial standby syncs in progress to and from this worker. */

@@ -95,6 +95,8 @@ static struct placement_candidate *find_target(const struct balance *b, const st
     for (uint32_t i = 0; i < b->p->placement.count; i++) {
         struct placement_candidate *candidate = &b->p->placement.candidates[i];
         if (candidate == from || placement_obstacle(candidate, instance_spec(instance)) != PLACEMENT_FREE) continue;
+        /* An older worker cannot read the state, and a newer one may have no worker for its standby. */
+        if (candidate->standby_protocol != from->standby_protocol) continue;
         if (best != NULL && placement_score(candidate) >= placement_score(best)) continue;
         if (!is_eligible_target(b, candidate->worker) || has_replica(candidate->worker, instance)) continue;
         if (dependencies_move_obstacle(instance, candidate->worker) != NULL) continue;

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
+#include "coordinator/control/state/formats.h"
 #include "coordinator/control/state/instance_index.h"
 #include "coordinator/control/plan/planner.h"
 
@@ -127,6 +128,8 @@ int plan_migrate(const struct plan_input *in, const struct instance *instance, c
                                             .standbys = target->standbys_count,
                                             .is_held_back = worker_is_flapping(target)};
     *obstacle = placement_obstacle(&candidate, instance_spec(instance));
+    if (*obstacle == PLACEMENT_FREE && !worker_reads_state_of(target, copies_source(in->control, instance)))
+        *obstacle = PLACEMENT_OLDER;
     if (*obstacle != PLACEMENT_FREE) return ERR_REFUSED;
     struct command_list list = {0};
     struct planner p = {.in = in, .out = &list};

@@ -4,6 +4,7 @@
 #include "common/catalog/shard.h"
 #include "common/catalog/session_list.h"
 #include "coordinator/control/state/copies.h"
+#include "coordinator/control/state/formats.h"
 #include "coordinator/control/state/state_internal.h"
 
 bool is_at_limit(size_t count, uint32_t count_max)
@@ -190,14 +191,30 @@ bool instance_standby_report_is_new(const struct instance *instance, const struc
     return is_from_primary && (standby_lost == link || (standby == link && is_awaited));
 }
 
-static bool has_another_worker(const struct control *c, const struct worker *excluded,
-                               const struct label_list *selector)
+static bool has_another_worker(const struct control *c, const struct worker *excluded)
 {
+    MAP_EACH (entry, &c->workers)
+        if (entry->value != excluded && worker_is_ready(entry->value)) return true;
+    return false;
+}
+
+enum standby_prospect { STANDBY_NO_WORKER, STANDBY_ONLY_OLDER, STANDBY_ONLY_FULL, STANDBY_POSSIBLE };
+
+/* Returns how close the other ready workers with matching labels come to hosting the instance's standby. Unlike a
+ * primary, a standby cannot evict another standby, so the worker's whole load counts. */
+static enum standby_prospect standby_prospect(const struct control *c, const struct instance *instance)
+{
+    enum standby_prospect best = STANDBY_NO_WORKER;
     MAP_EACH (entry, &c->workers) {
         const struct worker *worker = entry->value;
-        if (worker != excluded && worker_is_ready(worker) && labels_match(&worker->labels, selector)) return true;
+        if (worker == instance->current.worker || !worker_is_ready(worker) ||
+            !labels_match(&worker->labels, &instance_spec(instance)->worker_selector))
+            continue;
+        bool reads_state = worker_reads_state_of(worker, instance->current.worker);
+        if (reads_state && worker_load(worker) < worker->max_pipelines) return STANDBY_POSSIBLE;
+        if (best != STANDBY_ONLY_FULL) best = reads_state ? STANDBY_ONLY_FULL : STANDBY_ONLY_OLDER;
     }
-    return false;
+    return best;
 }
 
 uint32_t control_standbys_pending(const struct control *c)
@@ -205,22 +222,9 @@ uint32_t control_standbys_pending(const struct control *c)
     uint32_t count = 0;
     LIST_EACH (node, &c->standbys_wanted) {
         const struct instance *instance = container_of(node, struct instance, standby.wanted);
-        count += instance_wants_standby(instance) &&
-                 has_another_worker(c, instance->current.worker, &instance_spec(instance)->worker_selector);
+        count += instance_wants_standby(instance) && standby_prospect(c, instance) >= STANDBY_ONLY_FULL;
     }
     return count;
-}
-
-/* Unlike a primary, a standby cannot evict another standby, so the worker's whole load counts. */
-static bool has_capacity_for_standby(const struct control *c, const struct instance *instance)
-{
-    MAP_EACH (entry, &c->workers) {
-        const struct worker *worker = entry->value;
-        bool is_eligible = worker != instance->current.worker && worker_is_ready(worker) &&
-                           labels_match(&worker->labels, &instance_spec(instance)->worker_selector);
-        if (is_eligible && worker_load(worker) < worker->max_pipelines) return true;
-    }
-    return false;
 }
 
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance)
@@ -228,10 +232,12 @@ const char *instance_standby_obstacle(const struct control *c, const struct inst
     if (!instance_has_feed(instance) || instance->standby.worker != NULL) return NULL;
     if (!is_open(instance))
         return instance->current.is_running ? "an update is pending" : "the pipeline is not running";
-    if (!has_another_worker(c, instance->current.worker, &(struct label_list){0})) return "only one worker";
+    if (!has_another_worker(c, instance->current.worker)) return "only one worker";
+    enum standby_prospect prospect = standby_prospect(c, instance);
+    if (prospect == STANDBY_ONLY_OLDER) return "the other workers run an older version of perun";
     if (instance->standby.error != NULL) return instance->standby.error;
-    return has_capacity_for_standby(c, instance) ? "the standby is not assigned yet"
-                                                 : "no other worker has free capacity and matching labels";
+    return prospect == STANDBY_POSSIBLE ? "the standby is not assigned yet"
+                                        : "no other worker has free capacity and matching labels";
 }
 
 /* ---- Replicas and shards ---- */

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
+#include "common/base/version.h"
 #include "coordinator/control/state/snapshot.h"
 #include "coordinator/control/state/snapshot_fields.h"
 #include "coordinator/control/state/state_internal.h"
@@ -21,7 +22,8 @@ static int put_new(struct map *map, const char *key, void *value)
 static int read_control(struct control *c, const struct json *line)
 {
     fields_free(control_fields(), c); /* Avoids a leak if this line appears twice. */
-    return fields_read(line, control_fields(), c, NULL);
+    int rc = fields_read(line, control_fields(), c, NULL);
+    return rc == 0 && c->raised_format > CONTROL_FORMAT ? ERR_CORRUPT : rc;
 }
 
 static int read_scaling(struct control *c, const struct json *line)

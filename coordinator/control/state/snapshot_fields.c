@@ -39,8 +39,8 @@ const struct fields *control_fields(void)
 {
     typedef struct control self;
     static const struct field list[] = {
-        TEXT_FIELD(cluster_id), U64_FIELD(applied_index), U64_FIELD(applied_at_ms),
-        U32_FIELD(leader_node), U64_FIELD(leader_term),   U32_FIELD(members_removed),
+        TEXT_FIELD(cluster_id), U64_FIELD(applied_index),   U64_FIELD(applied_at_ms), U32_FIELD(leader_node),
+        U64_FIELD(leader_term), U32_FIELD(members_removed), U32_FIELD(raised_format),
     };
     static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;

@@ -465,6 +465,7 @@ struct state_check {
 
 struct control {
     char *cluster_id; /* NULL before CLUSTER_CREATED */
+    uint32_t raised_format; /* Set by FORMAT_RAISED, or 0. See control_format. */
     uint64_t applied_index; /* Index of the last command, even if it was rejected. */
     uint64_t applied_at_ms; /* Timestamp of the last command. */
     uint32_t leader_node; /* Set by LEADER_CHANGED. */
@@ -674,7 +675,8 @@ bool instance_has_feed(const struct instance *instance);
 bool instance_wants_standby(const struct instance *instance);
 /* Returns the reason why an instance with a feed has no standby. Returns NULL if it has one or needs none. */
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance);
-/* Counts the instances that lack an in-sync standby although another ready worker matches their selector. */
+/* Counts the instances that lack an in-sync standby although another ready worker matches their selector and can
+ * read their state. */
 uint32_t control_standbys_pending(const struct control *c);
 /* True if a report contains broker session losses that are not recorded yet. The count restarts at 0 in each epoch. */
 bool instance_session_loss_is_new(const struct instance *instance, uint64_t epoch, uint64_t sessions_lost);

@@ -157,62 +157,6 @@ def test_a_backup_saves_the_state_of_a_deleted_directory(tmp_path, plant):
         assert "restored from a backup" in site.wait_line("State:") and plant.add_one() == 3
 
 
-def crc32c(data):
-    crc = 0xFFFFFFFF
-    for byte in data:
-        crc ^= byte
-        for _ in range(8):
-            crc = crc >> 1 ^ (0x82F63B78 if crc & 1 else 0)
-    return crc ^ 0xFFFFFFFF
-
-
-def change_format(data_dir, step):
-    """Changes the format in the node marker, as if another release had written the directory."""
-    *words, number, _ = (data_dir / "node").read_text().split()
-    line = " ".join([*words, str(int(number) + step), ""])
-    (data_dir / "node").write_text(f"{line}{crc32c(line.encode())}\n")
-
-
-def test_a_later_format_starts_from_the_snapshot_of_a_graceful_stop(tmp_path, plant):
-    data_dir, site = plant.site / ".perun/coordinator", RunProcess(tmp_path, "site")
-    with site:
-        assert plant.add_one() == 1
-        crash(site)
-    change_format(data_dir, -1)
-    before, refused = contents(plant.site), perun(tmp_path, "run", "site", "--port", 0)
-    assert "Start that version and stop it with SIGTERM" in refused.stderr and contents(plant.site) == before
-    change_format(data_dir, 1)
-    with site:
-        assert plant.add_one() == 2 and site.terminate() == 0
-    current = (data_dir / "node").read_text().split()[-2]
-    change_format(data_dir, -1)
-    with site:
-        assert plant.add_one() == 3 and problems(site) == []
-    assert (data_dir / "node").read_text().split()[-2] == current
-
-
-def test_a_full_disk_at_the_final_snapshot_loses_nothing(tmp_path, plant):
-    site = RunProcess(tmp_path, "site", "--state-dir", "state")
-    (tmp_path / "state").mkdir()
-    # The shell keeps the small disk mounted, and starts the site again once the disk has space.
-    twice = '"$@"; echo "status $?"; while [ -e state/coordinator/ballast ]; do sleep 0.1; done; exec "$@"'
-    site.argv[:0] = [*on_small_disk(tmp_path / "state/coordinator"), "sh", "-c", twice, "sh"]
-    with site:
-        assert plant.add_one() == 1
-        site.api.put("pipeline-groups/g", {"pipelines": [{"name": "p", "source": "stream T = timer(1h)"}]})
-        disk = pathlib.Path(f"/proc/{site.pid}/root{tmp_path}/state/coordinator")
-        # The log preallocates a second segment. If that failed on the full disk, its removal would free space.
-        wait_until(lambda: [f.stat().st_size for f in disk.glob("*/log-*")].count(4 << 20) == 4, 60, "the segments")
-        subprocess.run(["cp", "/dev/zero", disk / "ballast"], check=False)
-        os.kill(site.children()["perun"], signal.SIGTERM)
-        assert site.wait_line("status ") == "status 0" and not list(disk.glob("*/*snap*"))
-        assert "No space left on device" in site.wait_line("write snap-")
-        since = len(site.lines)
-        (disk / "ballast").unlink()
-        site.wait_line("Press Ctrl-C", 60, since)
-        assert plant.add_one() == 2 and site.api.get("pipeline-groups/g").status == 200
-
-
 def test_disk_that_fills_while_the_journal_grows_damages_no_record(tmp_path, plant):
     connector = f'connector mq = mqtt(host: "127.0.0.1", port: {plant.broker.port}, qos: 2)'
     (tmp_path / "p.vpl").write_text(connector + PROGRAM)

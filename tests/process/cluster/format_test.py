@@ -1,12 +1,110 @@
-"""Tests that nodes and data of another format are refused. upgrade_test.py covers the data of earlier releases."""
+"""Tests the switch to a new format, and the refusal of nodes and data that lack the active format. upgrade_test.py
+covers the data of earlier releases."""
+import json
 import re
 import time
 
 import pytest
 
 from tests.api.scripted_worker import ScriptedWorker
-from tests.harness.cluster import Cluster, Worker
+from tests.harness import cli
+from tests.harness.cluster import Cluster, Worker, binary, binary_with_version
+from tests.harness.load import Source
+from tests.harness.process import wait_until
+from tests.harness.stateful import RATE, Results, deploy, differences, finish, pair, standby
 from tests.upgrade.stopped_cluster import contents, crc32c, perun
+
+
+def previous_release(folder, **options):
+    """Returns a cluster whose nodes report the previous release, so it stays in that release's format."""
+    cluster, previous = Cluster(**options), binary_with_version(folder, "0.6.0")
+    for node in cluster.nodes():
+        node.binary = previous
+    return cluster
+
+
+def upgrade(cluster, node):
+    """Follows the steps of the upgrade guide."""
+    if node.is_alive():
+        assert node.process.terminate() == 0
+    node.binary = binary()
+    node.start().wait_responding("/readyz")
+    cluster.wait_recovered()
+    cluster.alive()[0].wait_responding("/readyz?standbys=true")
+
+
+def stored_format(coordinator):
+    return int((coordinator.data_dir / "node").read_text().split()[-2])
+
+
+def wait_older_nodes(cluster, names):
+    def are_named():
+        findings = json.loads(cli.perun(cluster, "doctor", "-o", "json").stdout)["findings"]
+        return [name for f in findings if f["kind"] == "upgrade_unfinished" for name in f["subjects"]] == names
+
+    wait_until(are_named, 60, f"doctor to name {names}", every=0.2)
+
+
+@pytest.mark.parametrize("returns", [True, False], ids=["upgraded", "removed"])
+def test_a_member_that_is_down_throughout_holds_the_format_back(tmp_path, returns):
+    with previous_release(tmp_path, coordinators=3, workers=2) as cluster:
+        *others, absent = cluster.coordinators
+        deploy(cluster, params={"qos": "2"})
+        wait_older_nodes(cluster, [*(f"coordinator {n}" for n in (1, 2, 3)), "worker w1", "worker w2"])
+        results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"]).start(RATE // 10)
+        for node in others:
+            upgrade(cluster, node)
+        absent.kill()
+        for node in cluster.workers:
+            upgrade(cluster, node)
+        wait_older_nodes(cluster, ["coordinator 3"])
+        assert [stored_format(c) for c in cluster.coordinators] == [10] * 3
+        if returns:
+            upgrade(cluster, absent)
+        else:
+            assert cli.perun(cluster, "members", "remove", "3").returncode == 0
+        wait_until(lambda: {stored_format(c) for c in cluster.alive()} == {11}, what="the new format")
+        wait_older_nodes(cluster, [])
+        assert cluster.api().get("members").json["format"] == 11
+        expected = finish(source, results)
+        assert differences(results.results, expected) == [] and cluster.events_of("state_lost") == []
+
+
+def test_state_stays_on_the_only_new_worker_until_another_is_upgraded(tmp_path):
+    with previous_release(tmp_path, coordinators=1, workers=2) as cluster:
+        deploy(cluster)
+        old, new = pair(cluster)
+        for node in *cluster.coordinators, new:
+            upgrade(cluster, node)
+        assert cli.perun(cluster, "migrate", "g/p", "--to", new.id).returncode == 0
+        wait_until(lambda: standby(cluster)["reason"] == "the other workers run an older version of perun")
+        assert cluster.api().get("/readyz?standbys=true").status == 200 and standby(cluster)["worker_id"] is None
+        assert "too old to read the state" in cli.perun(cluster, "migrate", "g/p", "--to", old.id).stderr
+        upgrade(cluster, old)
+        assert pair(cluster) == (new, old)
+
+
+def test_a_dead_worker_ends_its_hold_on_the_format_and_must_be_upgraded(tmp_path):
+    flags = ["--worker-forget-after", "1"]
+    with previous_release(tmp_path, coordinators=1, workers=1, broker=False, coordinator_flags=flags) as cluster:
+        (coordinator,), (worker,) = cluster.coordinators, cluster.workers
+        worker.kill()
+        upgrade(cluster, coordinator)
+        wait_until(lambda: stored_format(coordinator) == 11, 60, "the new format")
+        worker.start().process.wait_line("worker w1 runs an older version of perun")
+        upgrade(cluster, worker)
+
+
+def test_a_marker_that_cannot_be_written_stops_nothing_and_is_written_later(tmp_path):
+    with previous_release(tmp_path, coordinators=1, workers=0, broker=False) as cluster:
+        (coordinator,) = cluster.coordinators
+        (coordinator.data_dir / "node.new").mkdir()
+        upgrade(cluster, coordinator)
+        coordinator.process.wait_line("cannot write")
+        cluster.add_connector("hook", "http", {"url": "http://127.0.0.1:9"})
+        assert stored_format(coordinator) == 10
+        (coordinator.data_dir / "node.new").rmdir()
+        wait_until(lambda: stored_format(coordinator) == 11, what="the marker")
 
 
 def test_a_data_directory_of_a_newer_format_is_refused():

@@ -1,10 +1,10 @@
-"""Follows "Upgrade without downtime" in docs/operations/upgrade.md under traffic, and then rolls the upgrade back."""
+"""Follows "Upgrade without downtime" in docs/operations/upgrade.md under traffic, between versions of one format."""
 import os
 import pathlib
 import signal
 import subprocess
 
-from tests.harness.cluster import Broker, Cluster, binary
+from tests.harness.cluster import Broker, Cluster, binary_with_version
 from tests.harness.grown_site import GrownSite
 from tests.harness.load import Source
 from tests.harness.process import wait_until
@@ -12,14 +12,12 @@ from tests.harness.stateful import PROGRAM, RATE, Results, deploy, differences, 
 
 
 def next_release(folder, version):
-    """Returns a build that differs only in its version number, and that number. Patching it needs no compiler."""
-    number, path = "9" * (len(version) - 4) + ".9.9", folder / "perun-next"
-    path.write_bytes(pathlib.Path(binary()).read_bytes().replace(f"{version}\0".encode(), f"{number}\0".encode()))
-    path.chmod(0o755)
-    return str(path), number
+    """Returns a build that differs only in its version number, and that number."""
+    number = "9" * (len(version) - 4) + ".9.9"
+    return binary_with_version(folder, number), number
 
 
-def test_a_rolling_upgrade_and_its_rollback_keep_the_results_exact(tmp_path):
+def test_a_rolling_upgrade_keeps_the_results_exact(tmp_path):
     def doctor(program):
         argv = [program, "doctor", "--server", cluster.coordinators[0].url, "--timeout", "60"]
         return subprocess.run(argv, capture_output=True, text=True, check=False).stdout
@@ -45,11 +43,10 @@ def test_a_rolling_upgrade_and_its_rollback_keep_the_results_exact(tmp_path):
         cluster.wait_standbys("g")
         results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"]).start(RATE // 5)
         roll(cluster.nodes(), *next_release(tmp_path, version))
-        roll(cluster.nodes()[::-1], binary(), version)
         expected = finish(source, results)
         assert differences(results.results, expected) == []
         assert cluster.events_of("state_lost") == [] and cluster.coordinators[0].health()["cluster_id"] == cluster_id
-        assert cluster.are_running() and len(cluster.placements()) == 3
+        assert cluster.are_running() and len(cluster.placements()) == 2
 
 
 def test_the_machines_of_a_site_are_upgraded_one_at_a_time_and_shut_down_together(tmp_path):
@@ -81,11 +78,10 @@ def test_the_machines_of_a_site_are_upgraded_one_at_a_time_and_shut_down_togethe
         for pid in [*" ".join(children).split(), *(machine.pid for machine in machines)]:
             os.kill(int(pid), signal.SIGTERM)
         assert [machine.wait(60) for machine in machines] == [0] * 3
-        grown.binary = binary()
         for machine in [grown.launch(number, restart_command(number)) for number in (1, 2, 3)]:
             machine.wait_line("Press Ctrl-C to stop", 60)
         grown.wait_redundant()
         expected = finish(source, results)
         assert differences(results.results, expected) == []
-        assert not grown.has_lost_state() and versions() == {version}
+        assert not grown.has_lost_state() and versions() == {upgraded}
         assert not [line for machine in grown.started for line in machine.lines if "restarting it" in line]

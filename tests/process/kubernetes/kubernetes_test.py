@@ -172,7 +172,7 @@ def test_readme_commands_produce_the_expected_manifests(tools, chart, overlay):
     )
     assert (
         own["StatefulSet", "perun-worker"]["spec"]["template"]["spec"]["containers"][0]["image"]
-        == "registry.example.com/perun:0.6.0"
+        == "registry.example.com/perun:0.7.0"
     )
     assert small["StatefulSet", "perun-coordinator"]["spec"]["replicas"] == 1
     assert ha == overlay("ha") and base == overlay("single")

@@ -12,6 +12,7 @@ from tests.harness.process import Process, free_port, on_small_disk, wait_until
 from tests.harness.stateful import SUMS, Results, deploy, pair, placement_field, placement_of, wait_in_sync
 from tests.harness.webhook import Webhook
 from tests.process.scaling import rescale_state_test as rescaling
+from tests.upgrade.stopped_cluster import crc32c
 
 PROGRAM = SUMS.replace('fives")', 'fives", qos: 2)')
 
@@ -144,6 +145,17 @@ def test_journal_is_replayed_with_its_own_program_and_has_no_secrets():
         total.check()
 
 
+def with_unknown_record(content):
+    """Changes the kind of the first record in the journal's last block, as if a later release had written it."""
+    data, at = bytearray(content), 128 + int.from_bytes(content[120:124], "little")
+    while length := int.from_bytes(data[at : at + 4], "little"):
+        last, end = at, at + 8 + length
+        at = end + 56  # A trailer follows each block.
+    data[last + 8 + 30] = 200
+    data[last + 4 : last + 8] = crc32c(data[last : last + 4] + data[last + 8 : end]).to_bytes(4, "little")
+    return data
+
+
 def block(cluster, worker, fault):
     """Makes the stopped worker's journal unreadable, even for root. Returns the path and a function that undoes it."""
     journal = next(cluster.folder.glob(f"perun-state/{worker.id}/*.journal"))
@@ -153,6 +165,8 @@ def block(cluster, worker, fault):
         journal.mkdir()
     elif fault == "loop":  # Opening fails.
         journal.symlink_to(journal.name)
+    elif fault == "record":
+        journal.write_bytes(with_unknown_record(content))
     else:
         journal.write_bytes(content[:8] + b"\x63" + content[9:])
 
@@ -167,15 +181,22 @@ def block(cluster, worker, fault):
 
 
 @pytest.mark.parametrize(
-    "fault, reason", [("directory", "Is a directory"), ("format", "the journal was written by an")]
+    "fault, reason",
+    [
+        ("directory", "Is a directory"),
+        ("format", "the journal was written by an"),
+        ("record", "the replay failed (invalid replication record)"),
+    ],
 )
 def test_pipeline_waits_until_its_journal_is_readable(fault, reason):
     with Cluster(coordinators=1, workers=1, coordinator_flags=["--state-wait", "0"]) as cluster:
         total, (worker,) = Sum(cluster), cluster.workers
         worker.process.terminate()
         journal, undo = block(cluster, worker, fault)
+        before = journal.is_file() and journal.read_bytes()
         worker.start()
         wait_for_doctor(cluster, f"worker w1 cannot read {journal}: {reason}")
+        assert (journal.is_file() and journal.read_bytes()) == before
         undo()
         total.check()
         assert list(journal.parent.glob("*.aside-*")) == []

@@ -196,15 +196,17 @@ TEST(membership_changes_run_one_at_a_time_in_priority_order)
     check_step(views, MEMBER_STEP_TRANSFER, 1);
 }
 
-/* ---- A coordinator whose greeting has no format, and which accepts any greeting ---- */
+/* ---- A coordinator of another release, which accepts any greeting ---- */
 struct old_peer {
+    struct bytes greeting;
     unsigned greetings, links;
     bool is_refused, is_closed;
 };
 
-static void old_greet(void *self UNUSED, struct bytes_buffer *greeting)
+static void old_greet(void *self, struct bytes_buffer *greeting)
 {
-    bytes_buffer_append(greeting, &(uint8_t){1}, 1);
+    const struct old_peer *old = self;
+    bytes_buffer_append(greeting, old->greeting.data, old->greeting.length);
 }
 
 static bool old_on_greeting(void *self, raft_id peer UNUSED, const char *address UNUSED, struct bytes greeting UNUSED,
@@ -239,10 +241,19 @@ static bool is_set(void *flag)
     return *(bool *)flag;
 }
 
-TEST(a_coordinator_of_another_format_is_rejected_in_both_directions)
+static bool has_exchanged_greetings(void *self)
+{
+    const struct old_peer *old = self;
+    return old->greetings > 0 && (old->is_refused || old->links > 0);
+}
+
+enum welcome { REFUSED, HOLDS_FORMAT_BACK, ACCEPTED };
+
+/* Node 1 has the active format `format`, and node 2 sends `greeting`. */
+static void check_greeting(uint32_t format, const char *greeting, enum welcome expected)
 {
     struct cluster cluster;
-    struct old_peer old = {0};
+    struct old_peer old = {.greeting = bytes_of(greeting, strlen(greeting))};
     OWNED(text_builder) why = {0};
     cluster_init(&cluster, 2);
     struct transport *transport = transport_open(&(struct transport_options){.loop = &cluster.loop,
@@ -260,10 +271,25 @@ TEST(a_coordinator_of_another_format_is_rejected_in_both_directions)
     CHECK_INT(transport_listen(transport, &why), 0);
     transport_add_peer(transport, 1, cluster.nodes[0].address);
     CHECK_INT(node_open(&cluster.nodes[0], NULL), 0);
-    CHECK(cluster_wait(&cluster, is_set, &old.is_refused));
+    CHECK_INT(replog_raise_format(cluster.nodes[0].log, format, &why), 0);
+    CHECK(cluster_wait(&cluster, has_exchanged_greetings, &old));
+    CHECK_INT(old.is_refused, expected == REFUSED);
     /* Node 1 would have bootstrapped the cluster if it had accepted the response to its own greeting. */
-    CHECK(old.greetings > 0 && old.links == 0 && voters_of(&cluster.nodes[0]) == 0);
+    if (expected == REFUSED) CHECK(old.links == 0 && voters_of(&cluster.nodes[0]) == 0);
+    CHECK_INT(replog_peers_support(cluster.nodes[0].log, 11), expected != HOLDS_FORMAT_BACK);
     transport_close(transport, old_on_closed, &old);
     CHECK(cluster_wait(&cluster, is_set, &old.is_closed));
     cluster_free(&cluster);
+}
+
+TEST(a_coordinator_is_accepted_only_if_each_side_supports_the_active_format_of_the_other)
+{
+    check_greeting(10, "\x01", REFUSED);
+    check_greeting(10, "\x01\x09", REFUSED);
+    check_greeting(10, "\x01\x0a", HOLDS_FORMAT_BACK);
+    check_greeting(11, "\x01\x0a", REFUSED);
+    check_greeting(11, "\x01\x0a\x0b", ACCEPTED);
+    check_greeting(10, "\x01\x0b\x0b", ACCEPTED);
+    check_greeting(11, "\x01\x0b\x7f", ACCEPTED);
+    check_greeting(11, "\x01\x7f\x7f", REFUSED);
 }

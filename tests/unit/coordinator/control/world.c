@@ -59,6 +59,7 @@ int world_join_with(struct world *w, const char *id, uint64_t incarnation, uint3
     *joined = (struct command_worker_joined){
         .id = command_text(cmd, text_of(id)),
         .address = command_text(cmd, TEXT("http://127.0.0.1:9000")),
+        .version = command_text(cmd, text_of(w->version)),
         .has_labels = true,
         .cpu_cores = cores,
         .max_pipelines = max_pipelines,

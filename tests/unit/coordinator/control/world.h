@@ -17,6 +17,7 @@ struct world {
     uint64_t now_ms; /* Monotonic clock time. */
     uint64_t session; /* Most recently issued session id. */
     bool has_disks; /* If true, joining workers persist pipeline state on disk. */
+    const char *version; /* The release of joining workers, or NULL. */
     struct text_builder trace;
 };
 

@@ -130,7 +130,8 @@ struct host_outputs host_poll_outputs(struct host *host UNUSED, const char *id U
 void host_end_outputs(struct host *host UNUSED, const char *id UNUSED, const char *reader UNUSED)
 {
 }
-int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request)
+int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request,
+                            const char *protocol UNUSED)
 {
     (void)host, (void)pipeline_id, (void)epoch, (void)request;
     return ERR_BUSY;
