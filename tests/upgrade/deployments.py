@@ -1,12 +1,10 @@
 """A cluster and a grown site whose nodes can change their version. Both run the folder `site` of workload.py."""
 import json
-import re
 import subprocess
 
 from tests.harness.cluster import Cluster
 from tests.harness.grown_site import GrownSite
 from tests.harness.http import Api
-from tests.harness.preload import full_disk
 from tests.harness.process import wait_until
 
 ADMIN = {"key": "a" * 32, "role": "admin"}
@@ -21,17 +19,11 @@ class Deployment(Cluster):
 
     def __init__(self, folder, release):
         super().__init__(workers=3, key=ADMIN["key"], keep=folder)
-        self.client_flags, self.log_entries = [], set()
+        self.client_flags = []
         for node in self.nodes():
             node.binary = release
         for node in self.coordinators:
-            keys = self.write_keys(node.id, ADMIN)
-            node.flags += ["--api-keys", keys, "--raft-snapshot-entries", SNAPSHOT_ENTRIES[node.id]]
-
-    def write_keys(self, number, *keys):
-        path = self.folder / f"keys{number}"
-        path.write_text(json.dumps({"keys": keys}))
-        return path
+            node.flags += ["--raft-snapshot-entries", SNAPSHOT_ENTRIES[node.id]]
 
     def perun(self, binary, command, statuses=(0,)):
         argv = [binary, *command.split(), "--server", ",".join(self.peer_urls), "--api-key", self.key]
@@ -49,16 +41,7 @@ class Deployment(Cluster):
         self.stop_gracefully(self.coordinators)
         self.stop_gracefully(self.workers)
 
-    def collect_log_entries(self):
-        """Adds the commands in the Raft logs of the stopped coordinators to `log_entries`."""
-        for path in [p for c in self.coordinators if not c.is_alive() for p in c.data_dir.glob("raft/log-*")]:
-            log = path.read_bytes()
-            for match in re.finditer(rb'\{"kind":"\w+","at_ms"', log):
-                at = match.start()
-                self.log_entries.add(log[at : at + int.from_bytes(log[at - 8 : at], "little")].decode())
-
     def start_with(self, binary, nodes):
-        self.collect_log_entries()
         for node in nodes:
             node.binary = binary
             node.start()
@@ -81,7 +64,7 @@ class Machine:
     def start(self):
         self.site.binary = self.binary
         command = "perun run site" if self.number == 1 else f"perun run --join m{self.number}.join"
-        env = {**full_disk(), "PERUN_RAFT_SNAPSHOT_ENTRIES": SNAPSHOT_ENTRIES[self.number]}
+        env = {"PERUN_RAFT_SNAPSHOT_ENTRIES": SNAPSHOT_ENTRIES[self.number]}
         self.process = self.site.launch(self.number, command + self.flags, **env)
 
     def kill(self):
@@ -100,8 +83,9 @@ class SiteDeployment(Deployment):
         super().__init__(folder, release)
         self.site = GrownSite(folder)
         self.site.binary = release
+        (folder / "keys").write_text(json.dumps({"keys": [ADMIN]}))
         flags = f" --log-level info --workdir {folder} --api-keys {folder}/keys"
-        self.coordinators = self.workers = [Machine(self.site, n, release, f"{flags}{n}") for n in (1, 2, 3)]
+        self.coordinators = self.workers = [Machine(self.site, n, release, flags) for n in (1, 2, 3)]
         self.peer_urls = [machine.url for machine in self.workers]
         self.client_flags = ["--tls-ca-cert", folder / "site/.perun/cluster/ca.crt"]
 

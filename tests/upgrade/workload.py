@@ -58,11 +58,11 @@ def oracle(count):
 
 
 class Traffic(Site):
-    """Publishes about 20 inputs per second. `count` is their number, and `extra` has further fields for them."""
+    """Publishes about 20 inputs per second. `count` is their number."""
 
     def __init__(self, cluster):
         super().__init__(cluster)
-        self.count, self.extra = 0, {}
+        self.count = 0
         for number, factor in enumerate(FACTORS):  # The rows are not retained, so they exist only in the state.
             self.send(f"row/{number}", {"id": number, "factor": factor})
         self._stopped, self._thread = threading.Event(), threading.Thread(target=self._run)
@@ -72,7 +72,7 @@ class Traffic(Site):
     def _run(self):
         while not self._stopped.wait(0.05):
             shift, hour = divmod(self.count, 8)
-            fields = {"shift": shift, "id": None if hour in HOURS_WITHOUT_ID else hour, **self.extra}
+            fields = {"shift": shift, "id": None if hour in HOURS_WITHOUT_ID else hour}
             self.send("in/x", {"seq": self.count, "ts": START_MS + self.count * HOUR_MS, **fields})
             self.count += 1
 
