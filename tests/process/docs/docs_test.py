@@ -171,10 +171,7 @@ TESTED_BY = {
         ],
         "tests/process/docs/grow_test.py",
     ),
-    "docs/operations/upgrade.md": {
-        **dict.fromkeys(["Upgrade a cluster", "Upgrade a site"], "tests/process/cluster/upgrade_test.py"),
-        "Upgrade with Compose": "tests/e2e-compose/driver.py",
-    },
+    "docs/operations/upgrade.md": {"Upgrade with Compose": "tests/e2e-compose/driver.py"},
     "docs/operations/security.md": {
         "The key of the service": "tests/package/package_test.py",
         **dict.fromkeys(["TLS and mTLS", "Connector secrets"], THIS_FILE),
