@@ -7,7 +7,7 @@ sets:
   rest     all without lint and core
 
 suites (BUILD:SUITE selects a build, as in asan:unit):
-  lint     formatters and linters
+  lint     formatters and linters; static analysis and type checks of new files
   tidy     layering and other project rules
   unit     C unit tests; with tsan, only those of multithreaded code
   fuzz     a short run of each fuzz target
@@ -198,7 +198,9 @@ def suite_jobs(suite, build):
 
     match suite:
         case "lint":
-            return [cpu_job(suite, [TESTS / "lint"])]
+            # The second command uses the formatters that the first one may download.
+            commands = {suite: [TESTS / "lint"], "lint, planted findings": pytest_command(TESTS / "analysis")}
+            return [Job(suite, build, commands, [], is_cpu_bound=True)]
         case "tidy" | "models":
             return [cpu_job(suite, [PYTHON, TESTS / suite / "run.py"])]
         case "unit" if build == "tsan":
