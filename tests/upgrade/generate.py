@@ -1,10 +1,13 @@
 #!/usr/bin/python3
-"""Writes the fixtures of a release to tests/upgrade/VERSION. Usage: generate.py RELEASED_BINARY"""
+"""Writes the fixtures of a release to tests/upgrade/VERSION. Usage: generate.py RELEASED_BINARY [COMMIT]
+
+Pass COMMIT if an earlier build has the same version. The folder is then VERSION-COMMIT, and has no checkpoints."""
 import collections
 import json
 import os
 import pathlib
 import re
+import select
 import sys
 import tarfile
 import tempfile
@@ -17,9 +20,9 @@ from tests.harness.broker import Broker  # noqa: E402
 from tests.harness.grown_site import GrownSite  # noqa: E402
 from tests.harness.payloads import sparkplug  # noqa: E402
 from tests.harness.process import wait_until  # noqa: E402
-from tests.upgrade import checkpoints  # noqa: E402
+from tests.upgrade import checkpoints, plant  # noqa: E402
 from tests.upgrade.stopped_cluster import BROKER_PORT, SITE_PORT  # noqa: E402
-from tests.upgrade.stopped_cluster import Client, FixedCluster, fixed_ports, perun  # noqa: E402
+from tests.upgrade.stopped_cluster import Client, FixedCluster, encode, fixed_ports, perun, site_api  # noqa: E402
 
 KEYS, FACTOR, INT32 = 6, 7, 3
 BEFORE, QUEUED, AFTER = range(0, 15), range(15, 30), range(30, 48)
@@ -32,7 +35,7 @@ def rule(name, operators, payload, topic="in/+", source="mq", sink="mq", qos=2):
     return f'stream S = {head}{operators}.to({sink}, topic: "out/{name}", qos: {qos}, payload: {payload})\n'
 
 
-TOTAL = ".aggregate(n: last(n), total: sum(n))"
+TOTAL = plant.TOTAL
 SECRET = f'connector login = mqtt(host: "127.0.0.1", port: {BROKER_PORT}, username: "perun", password: "secret")\n'
 RAISED, CLEARED = 8, 40
 PIPELINES = {
@@ -74,10 +77,6 @@ GROUPS = {
 
 def value(n):
     return [50, 10, 90, 60][n % 4] + n
-
-
-def encode(messages):
-    return [(topic, (p if isinstance(p, bytes) else json.dumps(p).encode()).hex()) for topic, p in messages]
 
 
 def inputs(numbers):
@@ -122,8 +121,21 @@ def add_second_rule(cluster):
     cluster.wait_running(timeout=60)
 
 
-def run_and_stop(cluster):
+def deploy_plant(cluster):
+    """The rules with topics of their own run unshared here, but in a shared feed on a site."""
+    pipelines = {name: {"source": source} for name, source in plant.RULES.items()}
+    pipelines["csv"]["files"] = plant.FILES
+    cluster.deploy("plant", pipelines)
+    cluster.wait_standbys("plant")
+
+
+def check_entries_follow_snapshot(data_dir, commit_index):
+    assert commit_index > max(int(path.name[5:]) for path in data_dir.glob("raft/snap-*"))
+
+
+def run_and_stop(cluster, is_killed):
     """Leaves the cluster stopped with its brokers running. Returns the content of cluster.json."""
+    cluster.env = plant.clock(cluster.folder)
     api = cluster.start().api()
     for name, server in zip(("mq", "sink", "bridge"), [*cluster.brokers, cluster.bridge]):
         cluster.add_mqtt_connector(name, url=f"mqtt://127.0.0.1:{server.port}")
@@ -140,6 +152,9 @@ def run_and_stop(cluster):
     add_second_rule(cluster)
     client.publish(inputs(BEFORE[JOINED:-3]))
     client.wait_for(outputs(BEFORE[:-3]))
+    plant.run_early(
+        cluster.folder, client, lambda: deploy_plant(cluster), lambda: cluster.command("pause", "plant/waiting")
+    )
 
     def standbys_are_in_sync():
         placements = [p for group in GROUPS for p in cluster.placements_of(group).values()]
@@ -149,10 +164,10 @@ def run_and_stop(cluster):
     api.post("pipeline-groups/paused/pause").require_success()
     client.clients.pop().disconnect()
     cluster.brokers[1].process.terminate()
-    export = cluster.export()
+    export, cluster_id = cluster.export(), api.get("/health").json["cluster_id"]
     (cluster.folder / "passphrase").write_text("the passphrase of the cluster")
     save = ["backup", "save", cluster.folder / "cluster.backup", "--passphrase-file", cluster.folder / "passphrase"]
-    perun(*save, "--server", cluster.peer_urls[0], "--api-key", cluster.key)
+    cluster.command(*save)
     # The large inputs follow the backup, because an encrypted copy of them cannot be compressed.
     client.publish(encode(("bulk", message) for message in BULK))
     wait_until(lambda: len({p.parent.name for p in cluster.folder.glob("w*/*.queue/*")}) == 2, what="segment files")
@@ -162,19 +177,24 @@ def run_and_stop(cluster):
     client.publish(inputs(BEFORE[-3:]))
     late = {topic: outputs(BEFORE[-3:])[topic] for topic in ("out/pending", "out/paused")}
     client.wait_for({topic: found for topic, found in outputs(BEFORE).items() if topic not in late})
-    cluster.shut_down()
-    client.close()
+    commit_indexes = [coordinator.raft()["commit_index"] for coordinator in cluster.coordinators]
+    received = plant.stop_under_traffic(cluster.folder, client, cluster.kill if is_killed else cluster.shut_down)
+    if is_killed:
+        for coordinator, commit_index in zip(cluster.coordinators, commit_indexes):
+            check_entries_follow_snapshot(coordinator.data_dir, commit_index)
+        plant.check_must_replay(cluster.folder, received)
     cluster.bridge.to_target = bytes
     cluster.brokers[1].start()
     pending = json.dumps(late["out/pending"][-1], separators=(",", ":")).encode()
-    assert any(pending in journal.read_bytes() for journal in cluster.folder.glob("*/*.journal"))
+    assert is_killed or any(pending in journal.read_bytes() for journal in cluster.folder.glob("*/*.journal"))
 
     def expected(end):
         bulk = [[message["n"], zlib.crc32(message["pad"].encode())] for message in BULK]
         later = {topic: late.get(topic, []) + found for topic, found in outputs(range(QUEUED.start, end)).items()}
         return {**later, "out/spilled": bulk, "out/backlog": bulk}
 
-    return {
+    scenario = {
+        "cluster_id": cluster_id,
         "export": export,
         "shared_subscriptions": re.findall(r": (\S+) (\d) (\$share/\S+)", "\n".join(cluster.brokers[0].process.lines)),
         "queued": inputs(QUEUED),
@@ -184,6 +204,7 @@ def run_and_stop(cluster):
         "after": inputs(AFTER),
         "expected": expected(AFTER.stop),
     }
+    return plant.extend(scenario, "plant", received)
 
 
 def write_files(release, name, folder, paths, scenario):
@@ -194,18 +215,31 @@ def write_files(release, name, folder, paths, scenario):
     (release / f"{name}.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
 
-def write_cluster(release):
-    with tempfile.TemporaryDirectory() as name, fixed_ports(), FixedCluster(pathlib.Path(name)) as cluster:
-        scenario = run_and_stop(cluster)
+def write_cluster(release, name, is_killed):
+    with tempfile.TemporaryDirectory() as path, fixed_ports(), FixedCluster(pathlib.Path(path)) as cluster:
+        scenario = run_and_stop(cluster, is_killed)
         for server in *cluster.brokers, cluster.nats:
             server.process.terminate()
         folders = [c.data_dir for c in cluster.coordinators] + [w.id for w in cluster.workers]
         stores = ["nats-store", *(broker.saved for broker in cluster.brokers)]
-        write_files(release, "cluster", cluster.folder, ["cluster.backup", "passphrase", *folders, *stores], scenario)
+        write_files(release, name, cluster.folder, ["cluster.backup", "passphrase", *folders, *stores], scenario)
 
 
-def write_site(release):
-    """The site has the identity of a first machine. It grows from one rule to two, and is never restarted."""
+def kill_site(machine):
+    """The kernel kills the coordinator and the worker together with their parent."""
+    children = pathlib.Path(f"/proc/{machine.pid}/task/{machine.pid}/children").read_text().split()
+    exits = [os.pidfd_open(int(pid)) for pid in children]
+    machine.kill()
+    for child in exits:
+        assert select.select([child], [], [], 60)[0]
+
+
+def stop_site(machine):
+    assert machine.terminate() == 0
+
+
+def write_site(release, name, is_killed):
+    """The site has the identity of a first machine. It starts with one rule, and gets the others while it runs."""
 
     def site_inputs(numbers):
         return encode((f"in/{n % 2}", {"n": n}) for n in numbers)
@@ -213,8 +247,8 @@ def write_site(release):
     def site_outputs(numbers):
         return {topic: outputs(numbers)[topic] for topic in ("out/first", "out/second")}
 
-    with tempfile.TemporaryDirectory() as name, fixed_ports():
-        folder = pathlib.Path(name)
+    with tempfile.TemporaryDirectory() as path, fixed_ports():
+        folder = pathlib.Path(path)
         broker = Broker(folder, BROKER_PORT).start()
         params = {"url": f"mqtt://127.0.0.1:{BROKER_PORT}", "username": "perun", "password": "secret"}
         connectors = {"connectors": [{"name": "mq", "connector_type": "mqtt", "params": params}]}
@@ -224,33 +258,50 @@ def write_site(release):
         client = Client([broker])
         with GrownSite(folder) as site:
             site.port = SITE_PORT
-            machine = site.start_first()
+            machine = site.start_first(**plant.clock(folder))
             client.publish(site_inputs(BEFORE[:JOINED]))
             client.wait_for(site_outputs(BEFORE[:JOINED]))
             (folder / "site/second.vpl").write_text(totals("second")["second"])
             site.shell("perun apply site; perun invite site 127.0.0.2 >m2.join")
             client.publish(site_inputs(BEFORE[JOINED:-3]))
             client.wait_for(site_outputs(BEFORE[:-3]))
+            files = {f"{rule}.vpl": source for rule, source in plant.RULES.items()} | plant.FILES
+            for file, content in files.items():
+                (folder / "site" / file).write_text(content)
+            plant.run_early(
+                folder, client, lambda: site.shell("perun apply site"), lambda: site.shell("perun pause site/waiting")
+            )
             (folder / "passphrase").write_text("the passphrase of the site")
             site.shell("perun backup save site.backup --passphrase-file passphrase")
             client.publish(site_inputs(BEFORE[-3:]))
             client.wait_for(site_outputs(BEFORE))
-            assert machine.terminate() == 0
-        assert client.close() == site_outputs(BEFORE)
+            api = site_api(folder)
+            cluster_id, commit_index = api.get("/health").json["cluster_id"], api.get("raft").json["commit_index"]
+            stop = kill_site if is_killed else stop_site
+            received = plant.stop_under_traffic(folder, client, lambda: stop(machine))
+        assert {topic: received[topic] for topic in site_outputs(BEFORE)} == site_outputs(BEFORE)
+        if is_killed:
+            check_entries_follow_snapshot(folder / "site/.perun/coordinator", commit_index)
+            plant.check_must_replay(folder, received)
         broker.process.terminate()
         scenario = {
+            "cluster_id": cluster_id,
             "queued": site_inputs(QUEUED),
             "after": site_inputs(AFTER),
             "expected": site_outputs([*QUEUED, *AFTER]),
         }
-        write_files(release, "site", folder, ["site", "site.backup", "passphrase", "m2.join", broker.saved], scenario)
+        paths = ["site", "site.backup", "passphrase", "m2.join", broker.saved]
+        write_files(release, name, folder, paths, plant.extend(scenario, "site", received))
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 2:
+    if len(sys.argv) not in (2, 3):
         sys.exit(__doc__)
     os.environ["PERUN_BINARY"] = sys.argv[1]
-    release = HERE / perun("--version").split()[1]
-    checkpoints.write(release / "checkpoints")
-    write_cluster(release)
-    write_site(release)
+    release = HERE / "-".join([perun("--version").split()[1], *sys.argv[2:]])
+    release.mkdir()
+    if len(sys.argv) == 2:
+        checkpoints.write(release / "checkpoints")
+    for suffix, is_killed in ("", False), ("-killed", True):
+        write_cluster(release, "cluster" + suffix, is_killed)
+        write_site(release, "site" + suffix, is_killed)

@@ -3,6 +3,8 @@ import collections
 import contextlib
 import hashlib
 import json
+import pathlib
+import re
 import socket
 import struct
 import subprocess
@@ -16,7 +18,9 @@ from paho.mqtt.properties import Properties
 
 from tests.harness import nats
 from tests.harness.broker import Bridge, Broker
+from tests.harness.certificates import client_context
 from tests.harness.cluster import Cluster, Coordinator, Worker, binary
+from tests.harness.http import Api
 from tests.harness.load import new_client
 from tests.harness.process import wait_until
 
@@ -24,20 +28,14 @@ from tests.harness.process import wait_until
 BROKER_PORT, SINK_PORT, NATS_PORT, BRIDGE_PORT, SITE_PORT = 31200, 31201, 31202, 31203, 31250
 COORDINATOR_PORTS, WORKER_PORTS = (31210, 31220, 31230), (31241, 31242, 31243)
 CLIENT_CHUNK = 6  # The type of a session in mosquitto.db.
+JOURNAL_BOOT_ID_AT = 16
+LOG_ALL = "connection_messages true\nlog_type all\n"  # Makes Mosquitto log whether a session continues.
 
 
 def perun(*arguments):
     result = subprocess.run([binary(), *map(str, arguments)], capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stderr
     return result.stdout
-
-
-def refusal(folder, *arguments):
-    """Runs a command that must fail, and returns its error."""
-    argv = [binary(), *map(str, arguments)]
-    result = subprocess.run(argv, cwd=folder, capture_output=True, text=True, timeout=60, check=False)
-    assert result.returncode == 1, result
-    return result.stderr
 
 
 def contents(folder):
@@ -60,8 +58,7 @@ class FixedCluster(Cluster):
         pings = ["--ping-misses", "50"]
         flags = [*pings, "--state-wait", "600", "--reconnect-grace", "60", "--raft-snapshot-entries", "64"]
         self.brokers = [
-            Broker(folder, port, "connection_messages true\nlog_type all\n", name)
-            for name, port in (("broker", BROKER_PORT), ("sink", SINK_PORT))
+            Broker(folder, port, LOG_ALL, name) for name, port in (("broker", BROKER_PORT), ("sink", SINK_PORT))
         ]
         self.bridge = Bridge(BROKER_PORT)
         self.bridge.port = BRIDGE_PORT
@@ -90,8 +87,38 @@ class FixedCluster(Cluster):
                 node.process.child.terminate()
             assert [node.process.wait(60) for node in nodes] == [0] * len(nodes)
 
+    def kill(self):
+        """Kills the coordinators first, so that no pipeline moves."""
+        for node in self.nodes():
+            node.process.child.kill()
+        for node in self.nodes():
+            node.process.wait()
+
+    def command(self, *arguments):
+        return perun(*arguments, "--server", self.peer_urls[0], "--api-key", self.key)
+
     def export(self):
-        return json.loads(perun("export", "-o", "json", "--server", self.peer_urls[0], "--api-key", self.key))
+        return json.loads(self.command("export", "-o", "json"))
+
+
+def site_api(folder):
+    identity = folder / "site/.perun/cluster"
+    key = (identity / "admin.key").read_text().strip()
+    return Api(f"https://127.0.0.1:{SITE_PORT}", key, tls=client_context(identity))
+
+
+def encode(messages):
+    return [(topic, (p if isinstance(p, bytes) else json.dumps(p).encode()).hex()) for topic, p in messages]
+
+
+def without(outputs, received):
+    """Returns the sorted outputs that are still missing. Fails if a received output is wrong or repeated."""
+    missing = {topic: sorted(found) for topic, found in outputs.items()}
+    for topic, found in received.items():
+        for output in found:
+            assert output in missing[topic], (topic, output)
+            missing[topic].remove(output)
+    return missing
 
 
 def decode(payload):
@@ -101,9 +128,10 @@ def decode(payload):
 
 
 class Client:
-    """Publishes inputs and collects the outputs of all brokers."""
+    """Publishes inputs and collects the outputs of all brokers. Inputs below `retained/` get the flag `retain`."""
 
-    def __init__(self, brokers):
+    def __init__(self, brokers, retain=True):
+        self.retain = retain
         self.outputs, self.clients, subscribed = collections.defaultdict(list), [], []
         for broker in brokers:
             client = new_client("")
@@ -121,7 +149,10 @@ class Client:
                 with nats.Client(NATS_PORT) as log:
                     log.request_all([(topic, bytes.fromhex(payload))])
             else:
-                self.clients[0].publish(topic, bytes.fromhex(payload), 2).wait_for_publish()
+                self.send(topic, payload).wait_for_publish()
+
+    def send(self, topic, payload):
+        return self.clients[0].publish(topic, bytes.fromhex(payload), 2, self.retain and topic.startswith("retained/"))
 
     def wait_for(self, expected):
         def missing():
@@ -165,10 +196,30 @@ def crc32c(data, crc=0):
     return crc ^ 0xFFFFFFFF
 
 
+def overwrite(path, at, data):
+    with open(path, "r+b") as file:
+        file.seek(at)
+        file.write(data)
+
+
+def restamp_votes(folder):
+    """A vote file records its inode and its birth time. Unless they match, its directory counts as a copy."""
+    for vote in folder.rglob("vote"):
+        inode, born = subprocess.check_output(["stat", "-c", "%i %.9W", vote], text=True).split()
+        for page in 0, 4096:
+            record = bytearray(vote.read_bytes()[page : page + 60])
+            struct.pack_into("<QQ", record, 24, int(inode), int(re.sub(r"\D", "", born)))
+            overwrite(vote, page, record + struct.pack("<I", crc32c(record)))
+
+
 def unpack(path, folder):
     """Returns the client ids of the stored broker sessions."""
     with tarfile.open(path) as archive:
         archive.extractall(folder)
+    # The journal of a killed worker may lack inputs if the machine has rebooted since, unless the worker syncs every
+    # write, as that of a site does.
+    for journal in folder.glob("w*/*.journal"):
+        overwrite(journal, JOURNAL_BOOT_ID_AT, pathlib.Path("/proc/sys/kernel/random/boot_id").read_bytes())
     return set().union(*map(renew_sessions, folder.glob("*/mosquitto.db")))
 
 
@@ -212,8 +263,26 @@ def contains(actual, expected):
     return actual == expected
 
 
-def check_continues(cluster, scenario, sessions):
+def resume_paused_rule(api, client, scenario):
+    if "paused_rule" in scenario:
+        group, name = scenario["paused_rule"].split("/")
+        assert not client.outputs[f"out/{name}"]
+        api.post(f"pipeline-groups/{group}/resume?pipeline={name}").require_success()
+
+
+def check_outputs(outputs, expected):
+    assert outputs == expected, {topic: found for topic, found in outputs.items() if found != expected.get(topic)}
+
+
+def check_sessions_continued(sessions, broker_lines):
+    log = "\n".join(broker_lines)
+    orphaned = {client_id for client_id in sessions if f"Sending CONNACK to {client_id} (1, 0)" not in log}
+    assert sessions and not orphaned
+
+
+def check_continues(cluster, scenario, sessions, check_running=lambda: None):
     """`cluster` is stopped, and its brokers are running. `scenario` is the content of cluster.json."""
+    restore_shared_subscriptions(scenario["shared_subscriptions"])
     client, since = Client(cluster.brokers), [len(broker.process.lines) for broker in cluster.brokers]
     client.publish(scenario["queued"])
     cluster.start()
@@ -222,6 +291,7 @@ def check_continues(cluster, scenario, sessions):
     client.wait_for(scenario["expected_while_paused"])
     assert not client.outputs["out/paused"] and not client.outputs["out/backlog"]
     cluster.api().post("pipeline-groups/paused/resume").require_success()
+    resume_paused_rule(cluster.api(), client, scenario)
     client.publish(scenario["after"])
     client.wait_for(scenario["expected"])
     wait_until(lambda: {status for _, status in cluster.placements().values()} == {"Running"}, what="all pipelines")
@@ -229,9 +299,7 @@ def check_continues(cluster, scenario, sessions):
     events, migrations = (json.dumps(cluster.api().get(f"{path}?limit=1000").json) for path in ("events", "migrations"))
     assert '"running/window"' in events and "+others" not in events + migrations
     assert not [line for node in cluster.coordinators for line in node.process.lines if " config_warning " in line]
+    check_running()
     cluster.shut_down()
-    outputs = client.close()
-    assert outputs == scenario["expected"], {t: o for t, o in outputs.items() if o != scenario["expected"].get(t)}
-    log = "\n".join(line for broker, at in zip(cluster.brokers, since) for line in broker.process.lines[at:])
-    orphaned = {client_id for client_id in sessions if f"Sending CONNACK to {client_id} (1, 0)" not in log}
-    assert sessions and not orphaned
+    check_outputs(client.close(), scenario["expected"])
+    check_sessions_continued(sessions, [line for b, at in zip(cluster.brokers, since) for line in b.process.lines[at:]])

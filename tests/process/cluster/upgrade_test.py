@@ -1,22 +1,23 @@
 """Tests that this version continues from the files of the supported releases. See tests/upgrade/README.md."""
 import collections
+import contextlib
 import json
 import re
 import shutil
-import subprocess
 
 import pytest
 
-from tests.harness.cluster import Broker, binary
+from tests.harness.cluster import Broker
 from tests.harness.grown_site import GrownSite
-from tests.harness.process import ROOT
-from tests.harness.run_process import RunProcess
+from tests.harness.process import ROOT, wait_until
 from tests.upgrade import stopped_cluster
 from tests.upgrade.checkpoints import simulate
-from tests.upgrade.stopped_cluster import BROKER_PORT, Client, FixedCluster
-from tests.upgrade.stopped_cluster import contents, fixed_ports, refusal, unpack
+from tests.upgrade.stopped_cluster import BROKER_PORT, LOG_ALL, SITE_PORT, Client, FixedCluster
+from tests.upgrade.stopped_cluster import check_outputs, check_sessions_continued, fixed_ports, perun
+from tests.upgrade.stopped_cluster import restamp_votes, resume_paused_rule, site_api, unpack
 
-RELEASES = [ROOT / "tests/upgrade" / version for version in ("0.5.1", "0.6.0")]
+CLUSTERS, SITES = (sorted(ROOT.glob(f"tests/upgrade/*/{kind}*.tar.xz")) for kind in ("cluster", "site"))
+CONTROL_FORMAT = int(re.search(r"#define CONTROL_FORMAT (\d+)", (ROOT / "common/base/version.h").read_text())[1])
 CHECKPOINTS = sorted(ROOT.glob("tests/upgrade/*/checkpoints/*.vpl"))
 # The aggregates, operators and window kinds that no release has yet. Empty this set when you add a release's fixtures.
 UNRELEASED = set()
@@ -67,80 +68,144 @@ def test_the_checkpoints_cover_every_aggregate_operator_and_window_kind():
     assert {name for name, pattern in (patterns | SPELLINGS).items() if not re.search(pattern, programs)} == UNRELEASED
 
 
-def follow_guide(folder, section, programs, data_dir=None):
-    """Runs the commands of a section of the upgrade guide that start with one of `programs`. `data_dir` replaces the
-    directory of a separate coordinator."""
-    guide = (ROOT / "docs/operations/upgrade.md").read_text().split(f"\n## {section}\n")[1].split("\n#")[0]
-    commands = re.findall(rf"^ *((?:{'|'.join(programs)}) .*)$", guide, re.MULTILINE)
-    assert len(commands) == len(programs), guide
-    for command in commands:
-        command = re.sub("^perun", binary(), command.replace("/var/lib/perun/coordinator", str(data_dir)))
-        subprocess.run(command.split(), cwd=folder, check=True, capture_output=True)
+def scenario_of(archive):
+    return json.loads(archive.with_name(archive.name.replace(".tar.xz", ".json")).read_text())
 
 
-def remove_format(data_dir):
-    """A marker without a format counts as older, so the directory is refused."""
-    marker = data_dir / "node"
-    marker.write_text(re.sub(" used .*", " used", marker.read_text()))
+def for_each(archives, having="expected"):
+    """Runs a test with each archive whose scenario has the field `having`."""
+    archives = [archive for archive in archives if having in scenario_of(archive)]
+    assert archives
+    return pytest.mark.parametrize("archive", archives, ids=lambda path: f"{path.parent.name}-{path.name[:-7]}")
 
 
-def test_a_site_of_an_older_format_continues_from_its_backup_and_its_worker(tmp_path):
-    unpack(RELEASES[-1] / "site.tar.xz", tmp_path)
-    (tmp_path / "site.backup").rename(tmp_path / "upgrade.backup")
-    shutil.rmtree(tmp_path / "site/.perun/cluster")  # The section is for a site that has not grown.
-    remove_format(tmp_path / "site/.perun/coordinator")
-    scenario, before = json.loads((RELEASES[-1] / "site.json").read_text()), contents(tmp_path / "site")
-    error = refusal(tmp_path, "run", "site", "--port", 0)
-    assert "older version" in error and "upgrade.md" in error and contents(tmp_path / "site") == before
-    follow_guide(tmp_path, "Upgrade a site", ["mv", "perun backup restore"])
-    with fixed_ports():
-        broker = Broker(tmp_path, BROKER_PORT).start()
-        try:
-            client = Client([broker])
-            client.publish(scenario["queued"])
-            with RunProcess(tmp_path, "site") as site:
-                client.publish(scenario["after"])
-                client.wait_for(scenario["expected"])
-                assert site.api.get("conditions").json["conditions"] == []
-                assert site.terminate() == 0
-            assert client.close() == scenario["expected"]
-        finally:
-            broker.stop()
+def restore(backup, data_dirs):
+    """Replaces the coordinators' directories. Only the first coordinator gets the backup."""
+    for data_dir in data_dirs:
+        shutil.rmtree(data_dir)
+    perun("backup", "restore", backup, "--passphrase-file", backup.with_name("passphrase"), "--data-dir", data_dirs[0])
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
-def test_a_cluster_of_a_release_continues_from_its_backup_and_its_workers(tmp_path, release):
-    sessions = unpack(release / "cluster.tar.xz", tmp_path)
-    (tmp_path / "cluster.backup").rename(tmp_path / "upgrade.backup")
-    scenario = json.loads((release / "cluster.json").read_text())
+def check_opened_in_place(api, scenario, data_dirs, lines):
+    """The coordinators must continue their own Raft logs, and raise their format."""
+    assert not [line for line in lines if re.search("directory_(adopted|copied)", line)]
+    if "cluster_id" in scenario:
+        assert api.get("/health").json["cluster_id"] == scenario["cluster_id"]
+    wait_until(lambda: all(int((d / "node").read_text().split()[-2]) >= CONTROL_FORMAT for d in data_dirs), 60)
+
+
+def check_continues_from_backup(api, broker, scenario):
+    """Compares the rules of plant.py, which receive the last inputs right after those in the backup."""
+    expected, group = scenario["expected_from_backup"], scenario["paused_rule"].split("/")[0]
+
+    def release():
+        """Without a release, a pipeline waits 15 s for a newer copy of its state."""
+        placements = api.get(f"pipeline-groups/{group}").json["placements"]
+        waiting = [p["pipeline_name"] for p in placements if p["status"] not in ("Running", "Paused")]
+        for name in waiting:
+            api.post(f"pipelines/{group}/{name}/release")
+        return not waiting
+
+    client = Client([broker], retain=False)  # A rule that has lost its session may count retained messages again.
+    wait_until(release, 60, "the restored pipelines")
+    resume_paused_rule(api, client, scenario)
+    client.publish(scenario["after"])
+    client.wait_for(expected)
+    check_outputs({topic: found for topic, found in client.close().items() if topic in expected}, expected)
+
+
+@for_each(CLUSTERS)
+def test_a_cluster_continues_in_place(tmp_path, archive):
+    sessions, scenario = unpack(archive, tmp_path), scenario_of(archive)
     assert list(tmp_path.glob("w*/*.queue/*"))
+    restamp_votes(tmp_path)
     with fixed_ports(), FixedCluster(tmp_path) as cluster:
-        for coordinator in cluster.coordinators:
-            remove_format(coordinator.data_dir)
-            before = contents(coordinator.data_dir)
-            error = refusal(tmp_path, *coordinator.argv()[1:])
-            recovery = refusal(tmp_path, "coordinator", "recover", "--data-dir", coordinator.data_dir)
-            assert "older version" in error and "older version" in recovery and contents(coordinator.data_dir) == before
-            programs = ["mv", "perun backup restore"] if coordinator.id == 1 else ["mv"]
-            follow_guide(tmp_path, "Upgrade a cluster", programs, coordinator.data_dir)
-        stopped_cluster.restore_shared_subscriptions(scenario["shared_subscriptions"])
-        stopped_cluster.check_continues(cluster, scenario, sessions)
+
+        def check_running():
+            lines = [line for coordinator in cluster.coordinators for line in coordinator.process.lines]
+            check_opened_in_place(cluster.api(), scenario, [c.data_dir for c in cluster.coordinators], lines)
+
+        stopped_cluster.check_continues(cluster, scenario, sessions, check_running)
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
-def test_a_site_of_a_release_continues_and_accepts_its_join_file(tmp_path, release):
-    unpack(release / "site.tar.xz", tmp_path)
-    scenario = json.loads((release / "site.json").read_text())
-    with fixed_ports(), GrownSite(tmp_path) as site:
-        site.port = stopped_cluster.SITE_PORT
-        broker = Broker(tmp_path, BROKER_PORT).start()
+@for_each(CLUSTERS)
+def test_a_cluster_continues_from_its_backup_and_its_workers(tmp_path, archive):
+    sessions = unpack(archive, tmp_path)
+    with fixed_ports(), FixedCluster(tmp_path) as cluster:
+        restore(tmp_path / "cluster.backup", [c.data_dir for c in cluster.coordinators])
+        stopped_cluster.check_continues(cluster, scenario_of(archive), sessions)
+
+
+@for_each(CLUSTERS, having="expected_from_backup")
+def test_a_cluster_continues_from_its_backup_alone(tmp_path, archive):
+    unpack(archive, tmp_path)
+    for lost in *tmp_path.glob("w?"), tmp_path / "broker":
+        shutil.rmtree(lost)
+    with fixed_ports(), FixedCluster(tmp_path) as cluster:
+        restore(tmp_path / "cluster.backup", [c.data_dir for c in cluster.coordinators])
+        check_continues_from_backup(cluster.start().api(), cluster.brokers[0], scenario_of(archive))
+
+
+@contextlib.contextmanager
+def stopped_site(folder):
+    """Yields the site and its running broker."""
+    with fixed_ports(), GrownSite(folder) as site:
+        site.port, site.api = SITE_PORT, site_api(folder)
+        broker = Broker(folder, BROKER_PORT, LOG_ALL).start()
         site.callback(broker.stop)
-        client = Client([broker])
-        client.publish(scenario["queued"])
-        site.run(1, "perun run site")
-        client.publish(scenario["after"])
-        client.wait_for(scenario["expected"])
-        assert client.close() == scenario["expected"]
-        assert "site/second" in site.shell("perun backup inspect site.backup --passphrase-file passphrase")
-        site.start_joined(2).wait_line("two machines")
-        assert not site.has_lost_state()
+        yield site, broker
+
+
+def check_site_continues(site, broker, scenario, sessions, check_running=lambda: None):
+    client = Client([broker])
+    client.publish(scenario["queued"])
+    machine = site.run(1, "perun run site --log-level info")
+    resume_paused_rule(site.api, client, scenario)
+    client.publish(scenario["after"])
+    client.wait_for(scenario["expected"])
+    wait_until(lambda: site.api.get("conditions").json["conditions"] == [], what="a healthy site")
+    assert not site.has_lost_state()
+    check_running()
+    assert machine.terminate() == 0
+    check_outputs(client.close(), scenario["expected"])
+    check_sessions_continued(sessions, broker.process.lines)
+
+
+@for_each(SITES)
+def test_a_site_continues_in_place(tmp_path, archive):
+    sessions, scenario = unpack(archive, tmp_path), scenario_of(archive)
+    restamp_votes(tmp_path)
+    with stopped_site(tmp_path) as (site, broker):
+
+        def check_running():
+            check_opened_in_place(site.api, scenario, [tmp_path / "site/.perun/coordinator"], site.machines[1].lines)
+
+        check_site_continues(site, broker, scenario, sessions, check_running)
+
+
+@for_each(SITES)
+def test_a_site_continues_from_its_backup_and_its_worker(tmp_path, archive):
+    sessions = unpack(archive, tmp_path)
+    restore(tmp_path / "site.backup", [tmp_path / "site/.perun/coordinator"])
+    with stopped_site(tmp_path) as (site, broker):
+        check_site_continues(site, broker, scenario_of(archive), sessions)
+
+
+@for_each(SITES, having="expected_from_backup")
+def test_a_site_continues_from_its_backup_alone(tmp_path, archive):
+    unpack(archive, tmp_path)
+    for lost in "site/.perun/worker", "broker":
+        shutil.rmtree(tmp_path / lost)
+    restore(tmp_path / "site.backup", [tmp_path / "site/.perun/coordinator"])
+    with stopped_site(tmp_path) as (site, broker):
+        site.launch(1, "perun run site")
+        check_continues_from_backup(site.api, broker, scenario_of(archive))
+
+
+@for_each([archive for archive in SITES if archive.name == "site.tar.xz"])
+def test_a_copy_of_a_site_continues_and_accepts_its_join_file(tmp_path, archive):
+    sessions = unpack(archive, tmp_path)
+    with stopped_site(tmp_path) as (site, broker):
+        check_site_continues(
+            site, broker, scenario_of(archive), sessions, lambda: site.start_joined(2).wait_line("two machines")
+        )
