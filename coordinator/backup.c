@@ -20,6 +20,7 @@
 #include "common/base/version.h"
 #include "coordinator/api/routes/backup.h"
 #include "coordinator/api/views/view.h"
+#include "coordinator/control/apply/apply.h"
 #include "coordinator/control/apply/new_cluster.h"
 #include "coordinator/control/state/copies.h"
 #include "coordinator/control/state/formats.h"
@@ -39,7 +40,7 @@
 #define NEW_NODE 1u /* Node id of the first coordinator of a restored cluster. */
 
 struct header { /* The first line of a backup file. */
-    uint32_t format; /* The active format of the state. */
+    uint32_t format; /* The format that a version needs to restore the backup. See required_format. */
     char *version; /* The perun version that created the backup. */
     char *cluster_id;
     uint64_t index; /* Index of the last log entry that the snapshot includes. */
@@ -144,13 +145,21 @@ static void on_work_done(uv_work_t *work, int status)
     free(backup_task);
 }
 
+/* During an upgrade, the pipelines' state from a newer worker is ahead of the active format. */
+static uint32_t required_format(const struct control *control)
+{
+    MAP_EACH (entry, &control->workers)
+        if (worker_supports_format(entry->value, CONTROL_FORMAT)) return CONTROL_FORMAT;
+    return control_format(control);
+}
+
 int backup_create(uv_loop_t *loop, struct control *control, const char *passphrase,
                   void (*done)(void *arg, struct bytes file), void *arg)
 {
     struct backup_task *backup_task = mem_zalloc(sizeof *backup_task);
     *backup_task = (struct backup_task){.control = control, .done = done, .arg = arg};
     backup_task->header = (struct header){
-        .format = control_format(control), .index = control->applied_index, .made_at_ms = clock_wall_ms()};
+        .format = required_format(control), .index = control->applied_index, .made_at_ms = clock_wall_ms()};
     mem_replace(&backup_task->passphrase, passphrase);
     if (forked_child_start(&backup_task->copy, write_state, backup_task) != 0) {
         free(backup_task->passphrase);
@@ -447,6 +456,11 @@ static int restore_configuration(const struct backup *backup, const char *data_d
     rng_init(&rng, rng_seed_from_system());
     rng_uuid(&rng, id);
     control_move_to_new_cluster(control, id, clock_wall_ms());
+    /* The higher format keeps out the workers that could not read the state in the backup. */
+    struct command raise = {
+        .kind = COMMAND_FORMAT_RAISED, .at_ms = control->applied_at_ms, .format_raised.format = backup->header.format};
+    if (backup->header.format > control_format(control))
+        INVARIANT(control_apply(control, control->applied_index + 1, &raise) == 0);
     MAP_EACH (entry, &control->instances) {
         struct instance *instance = entry->value;
         const struct archived_state *state = find_state(backup, instance);

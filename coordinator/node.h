@@ -25,7 +25,7 @@ struct coordinator_options {
 extern const struct option coordinator_option_table[];
 extern const size_t coordinator_option_count;
 
-/* Returns false if a version with another format wrote the data directory. It then prints an error with the fix.
+/* Returns false if the data directory has an unsupported format. It then prints an error with the fix.
  * Changes nothing. */
 MUST_CHECK bool coordinator_check_data_dir(const char *data_dir);
 /* True if the directory has pipeline states from a restored backup that may still be needed. */

@@ -427,8 +427,7 @@ int replog_inspect(const char *path, const struct replog_machine *machine, struc
                                           .members = is_whole || c.best->members > 1 ? c.best->members : c.has_mirror,
                                           .index = c.best->last.index,
                                           .term = c.best->last.term,
-                                          .is_complete = is_whole,
-                                          .is_copy = identify_log(&d).is_copy};
+                                          .is_complete = is_whole};
         text_append(&out->damage, text_builder_view(&c.damage));
         if (!is_whole) salvage(&d, &c, out);
     }

@@ -136,7 +136,6 @@ struct replog_inspection { /* What a stopped node has stored. */
     uint64_t index, term; /* The last entry before any damage. */
     uint64_t later_count, lost_count; /* The entries known to follow it, and the unreadable ones among them. */
     bool is_complete; /* No acknowledged entry can be missing. */
-    bool is_copy; /* See vote_file.h. */
     struct text_builder damage; /* Empty if no file is damaged. The caller must free it, even after a failure. */
 };
 /* Reads the directory of a stopped node without changing it. Passes all readable entries to `machine`, whether or not

@@ -58,8 +58,7 @@ struct wire_heartbeat {
     uint32_t conditions_count;
     /* The remaining fields are used only over REST. */
     uint64_t incarnation; /* 0 if not provided. */
-    uint32_t
-        format; /* See wire_identity.format. Sent only over REST, where the coordinators of format 10 require it. */
+    uint32_t format; /* See wire_identity.format. */
     bool has_running; /* `running` is present. Each of its entries is handled like a Report message. */
     const struct run_report *running;
     uint32_t running_count;

@@ -12,7 +12,7 @@
 #include "worker/connectors/api/record.h"
 
 /* The HTTP Upgrade token. A primary offers only this one, so that no older worker receives its records. A standby also
- * accepts the token of the previous release. */
+ * accepts the tokens of all earlier releases, so a new number adds one. */
 #define REPLICATION_PROTOCOL "perun-standby-11"
 #define REPLICATION_PROTOCOL_PREVIOUS "perun-standby-10"
 _Static_assert(STANDBY_PROTOCOL == 11, "the number in REPLICATION_PROTOCOL is STANDBY_PROTOCOL");

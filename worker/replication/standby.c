@@ -70,7 +70,10 @@ static int apply_records(struct replication *replication, struct bytes *in, stru
         standby->applied += standby->applied > 0 || record.kind == INPUT_STATE;
     }
     if (rc == ERR_BUSY) return 0;
-    return rc == 0 && found == INPUT_CORRUPT ? ERR_PROTOCOL : rc;
+    if (rc != 0 || found != INPUT_CORRUPT) return rc;
+    /* In a replay, the record's block has a valid checksum, so it is not damaged. */
+    if (!standby->has_journal) text_append_cstr(why, "it has a record of a newer version of perun");
+    return ERR_PROTOCOL;
 }
 int standby_apply(struct replication *replication, struct bytes bytes, uint64_t *applied, struct text_builder *why)
 {

@@ -91,6 +91,7 @@ static bool put_instance(struct json_writer *w, struct explain_context *e, uint3
     const struct worker *stay = placement_stay(p, pipeline, existing),
                         *current_worker = existing == NULL ? NULL : existing->current.worker;
     int chosen = placement_choose(p, &(struct placement_request){.pipeline = pipeline,
+                                                                 .updated = existing,
                                                                  .use = *e->use,
                                                                  .stay = stay,
                                                                  .placed = placed,

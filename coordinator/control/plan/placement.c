@@ -90,6 +90,8 @@ void placement_init(struct placement *p, const struct control *c, uint64_t wall_
                                          .standbys = worker->standbys_count,
                                          .is_unsteady = has_just_recovered};
     }
+    for (uint32_t i = 1; i < p->count; i++)
+        p->has_mixed_protocols |= p->candidates[i].standby_protocol != p->candidates[0].standby_protocol;
     if (p->count > 1) qsort(p->candidates, p->count, sizeof *p->candidates, compare_candidates);
     hold_back_flapping(p);
     find_waits(p, c);
@@ -346,11 +348,12 @@ static bool can_host_standby(const struct placement_candidate *candidate, const 
            candidate->syncs_to < PLACEMENT_SYNCS_MAX;
 }
 
-/* Returns the worker that would send the instance's state, or NULL. */
+/* Returns the worker that would send the instance's state, or NULL if there is none or all workers can read it. */
 static const struct placement_candidate *find_source(const struct placement *p, const struct placement_request *request)
 {
-    if (request->instance == NULL) return NULL;
-    return placement_find(p, copies_source(p->control, instance_host(request->instance)));
+    const struct instance *instance = request->instance != NULL ? request->instance : request->updated;
+    if (instance == NULL || !p->has_mixed_protocols) return NULL;
+    return placement_find(p, copies_source(p->control, instance_host(instance)));
 }
 
 static struct placement_candidate *choose(struct placement *p, const struct placement_request *request)

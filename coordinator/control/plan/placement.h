@@ -75,12 +75,14 @@ struct placement {
         struct placement_pair *items;
         uint32_t count;
     } pairs;
+    bool has_mixed_protocols; /* The candidates differ in standby_protocol. */
     bool is_exhausted; /* No worker has spare capacity. */
 };
 
 struct placement_request {
     const struct spec_pipeline *pipeline;
     const struct instance *instance; /* The instance to place, or NULL for a new one. */
+    const struct instance *updated; /* If `instance` is NULL, the instance that a deployment updates, or NULL. */
     struct plan_use use; /* Required connectors if `instance` is NULL. */
     /* Existing replicas, possibly including the instance itself. May be NULL. */
     const struct instance *const *siblings;

@@ -43,7 +43,7 @@ static bool expects_listing(const struct planner *p, const struct instance *inst
     return false;
 }
 
-/* A worker of another version is rejected, but it still has its state. */
+/* A worker without the active format is rejected, but it still has its state. */
 static bool is_upgrade_unfinished(const struct planner *p)
 {
     uint64_t rejected_ms = p->in->liveness->incompatible_ms;

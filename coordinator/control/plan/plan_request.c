@@ -40,6 +40,7 @@ static bool place(struct planner *p, struct command *cmd, const struct spec_pipe
     char id[RNG_UUID_BYTES];
     if (existing == NULL) rng_uuid(p->in->ids, id);
     struct placement_request request = {.pipeline = pipeline,
+                                        .updated = existing,
                                         .use = use,
                                         .stay = placement_stay(&p->placement, pipeline, existing),
                                         .placed = placed,

@@ -250,7 +250,7 @@ spec:
             items:
               - { key: api-keys.json, path: api-keys.json }
               - { key: cluster-secret, path: cluster-secret }
-  # Keep the volumes, because an upgrade scales to zero replicas.
+  # Keep the volumes, because they may have the only copy of the state.
   persistentVolumeClaimRetentionPolicy: { whenScaled: Retain, whenDeleted: Retain }
   volumeClaimTemplates:
     - metadata:
@@ -379,7 +379,7 @@ spec:
       volumes:
         - name: secret  # Secrets that connectors refer to, as in "password": "file:plant-password".
           secret: { secretName: perun-connectors, optional: true, defaultMode: 0440 }
-  # Keep the volumes, because an upgrade scales to zero replicas.
+  # Keep the volumes, because they may have the only copy of the state.
   persistentVolumeClaimRetentionPolicy: { whenScaled: Retain, whenDeleted: Retain }
   volumeClaimTemplates:
     - metadata:

@@ -33,14 +33,14 @@ def upgrade(cluster, node):
     cluster.alive()[0].wait_responding("/readyz?standbys=true")
 
 
-def stored_format(coordinator):
-    return int((coordinator.data_dir / "node").read_text().split()[-2])
+def stored_format(data_dir):
+    return int((data_dir / "node").read_text().split()[-2])
 
 
 def wait_older_nodes(cluster, names):
     def are_named():
         findings = json.loads(cli.perun(cluster, "doctor", "-o", "json").stdout)["findings"]
-        return [name for f in findings if f["kind"] == "upgrade_unfinished" for name in f["subjects"]] == names
+        return sorted(name for f in findings if f["kind"] == "upgrade_unfinished" for name in f["subjects"]) == names
 
     wait_until(are_named, 60, f"doctor to name {names}", every=0.2)
 
@@ -58,12 +58,12 @@ def test_a_member_that_is_down_throughout_holds_the_format_back(tmp_path, return
         for node in cluster.workers:
             upgrade(cluster, node)
         wait_older_nodes(cluster, ["coordinator 3"])
-        assert [stored_format(c) for c in cluster.coordinators] == [10] * 3
+        assert [stored_format(c.data_dir) for c in cluster.coordinators] == [10] * 3
         if returns:
             upgrade(cluster, absent)
         else:
             assert cli.perun(cluster, "members", "remove", "3").returncode == 0
-        wait_until(lambda: {stored_format(c) for c in cluster.alive()} == {11}, what="the new format")
+        wait_until(lambda: {stored_format(c.data_dir) for c in cluster.alive()} == {11}, what="the new format")
         wait_older_nodes(cluster, [])
         assert cluster.api().get("members").json["format"] == 11
         expected = finish(source, results)
@@ -84,13 +84,29 @@ def test_state_stays_on_the_only_new_worker_until_another_is_upgraded(tmp_path):
         assert pair(cluster) == (new, old)
 
 
+def test_a_backup_needs_the_new_version_once_a_worker_has_it(tmp_path):
+    def restored_format(name):
+        perun("backup", "save", tmp_path / name, "--server", coordinator.url)
+        perun("backup", "restore", tmp_path / name, "--data-dir", tmp_path / f"{name}-data")
+        described = json.loads(perun("backup", "inspect", tmp_path / name, "-o", "json"))["format"]
+        assert stored_format(tmp_path / f"{name}-data") == described
+        return described
+
+    with previous_release(tmp_path, coordinators=1, workers=2, broker=False) as cluster:
+        (coordinator,) = cluster.coordinators
+        upgrade(cluster, coordinator)
+        assert restored_format("before") == 10
+        upgrade(cluster, cluster.workers[0])
+        assert restored_format("after") == 11 and stored_format(coordinator.data_dir) == 10
+
+
 def test_a_dead_worker_ends_its_hold_on_the_format_and_must_be_upgraded(tmp_path):
     flags = ["--worker-forget-after", "1"]
     with previous_release(tmp_path, coordinators=1, workers=1, broker=False, coordinator_flags=flags) as cluster:
         (coordinator,), (worker,) = cluster.coordinators, cluster.workers
         worker.kill()
         upgrade(cluster, coordinator)
-        wait_until(lambda: stored_format(coordinator) == 11, 60, "the new format")
+        wait_until(lambda: stored_format(coordinator.data_dir) == 11, 60, "the new format")
         worker.start().process.wait_line("worker w1 runs an older version of perun")
         upgrade(cluster, worker)
 
@@ -102,9 +118,9 @@ def test_a_marker_that_cannot_be_written_stops_nothing_and_is_written_later(tmp_
         upgrade(cluster, coordinator)
         coordinator.process.wait_line("cannot write")
         cluster.add_connector("hook", "http", {"url": "http://127.0.0.1:9"})
-        assert stored_format(coordinator) == 10
+        assert stored_format(coordinator.data_dir) == 10
         (coordinator.data_dir / "node.new").rmdir()
-        wait_until(lambda: stored_format(coordinator) == 11, what="the marker")
+        wait_until(lambda: stored_format(coordinator.data_dir) == 11, what="the marker")
 
 
 def test_a_data_directory_of_a_newer_format_is_refused():

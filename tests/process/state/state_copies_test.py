@@ -185,7 +185,7 @@ def block(cluster, worker, fault):
     [
         ("directory", "Is a directory"),
         ("format", "the journal was written by an"),
-        ("record", "the replay failed (invalid replication record)"),
+        ("record", "the replay failed (it has a record of a newer version of perun)"),
     ],
 )
 def test_pipeline_waits_until_its_journal_is_readable(fault, reason):

@@ -113,7 +113,7 @@ readinessProbe:
 
 {{/* Requests a persistent volume for each pod. */}}
 {{- define "perun.disk" -}}
-# Keep the volumes, because an upgrade scales to zero replicas.
+# Keep the volumes, because they may have the only copy of the state.
 persistentVolumeClaimRetentionPolicy: { whenScaled: Retain, whenDeleted: Retain }
 volumeClaimTemplates:
   - metadata:

@@ -162,6 +162,16 @@ TEST(state_of_a_new_worker_is_never_moved_to_an_old_one)
     world_free(&w);
 }
 
+TEST(edit_that_names_an_old_worker_leaves_the_state_on_the_new_one)
+{
+    struct world w;
+    const struct instance *instance = start_on(&w, NEW);
+    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'s1','worker_affinity':'w2'}]}", NULL), 0);
+    (void)world_run(&w);
+    CHECK_STR(instance_next(instance)->worker->id, "w1");
+    world_free(&w);
+}
+
 TEST(deployment_prefers_new_workers_and_rebalancing_stays_within_a_release)
 {
     struct world w;
