@@ -388,7 +388,7 @@ static int open_stopped(struct directory *d, struct copies *c, const char *path,
     int rc = read_marker(d, &problem);
     if (rc == ERR_NOT_FOUND) text_append_format(why, "%s is not the data directory of a coordinator", path);
     if (rc == ERR_CORRUPT) d->node = 1;
-    if (rc == ERR_CORRUPT || d->is_new) d->format = CONTROL_FORMAT_OLDEST;
+    if (rc == ERR_CORRUPT || d->is_new) d->format = CONTROL_FORMAT; /* The log may have any supported format. */
     text_append(rc == ERR_CORRUPT ? &c->damage : why, text_builder_view(&problem));
     rc = rc == 0 ? check_format(d, why) : rc == ERR_CORRUPT ? 0 : rc;
     if (rc == 0) rc = lock(d, why);

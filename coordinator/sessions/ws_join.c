@@ -34,6 +34,33 @@ static bool is_in_use(const struct wire_identity *identity, const struct join_co
     return liveness_loss_cause(context->liveness, worker, context->now_ms) == WORKER_REASON_NONE;
 }
 
+/* Returns true if the worker runs a pipeline that has been deleted, or assigned to another worker. */
+static bool runs_superseded_pipeline(const struct wire_identity *identity, const struct control *control,
+                                     const struct worker *worker)
+{
+    for (uint32_t i = 0; i < identity->running_count; i++) {
+        const struct instance *instance = control_instance(control, identity->running[i].pipeline_id);
+        bool is_superseded =
+            instance == NULL || (instance->current.worker != NULL && instance->current.worker != worker);
+        if (is_superseded && identity->running[i].state == RUN_RUNNING) return true;
+    }
+    return false;
+}
+
+/* Returns the error code for a worker that lacks the active format, or NULL. */
+static const char *format_refusal(const struct wire_identity *identity, const struct control *control,
+                                  const struct worker *worker, struct text_builder *why)
+{
+    bool is_older = (identity->format != 0 && identity->format < CONTROL_FORMAT_OLDEST) ||
+                    version_formats(identity->version).control < control_format(control);
+    if (!is_older && identity->format <= CONTROL_FORMAT) return NULL;
+    text_append_format(why, "worker %s runs %s version of perun than the cluster, which has format %u. %s",
+                       identity->worker_id, is_older ? "an older" : "a newer", control_format(control),
+                       VERSION_MISMATCH_ADVICE);
+    /* A refused worker keeps running its pipelines. It exits only on this code, which ends the duplicated outputs. */
+    return runs_superseded_pipeline(identity, control, worker) ? "worker_deleted" : "incompatible_version";
+}
+
 void join_set_key(struct wire_identity *identity, const char *presented)
 {
     if (presented[0] != '\0' || identity->api_key == NULL) identity->api_key = presented;
@@ -52,15 +79,8 @@ const char *join_refusal(const struct wire_identity *identity, const struct join
     }
     const char *code = auth_worker_refusal(context->keys, text_of(identity->api_key), id,
                                            worker == NULL ? NULL : worker->api_key, why);
+    if (code == NULL) code = format_refusal(identity, context->control, worker, why);
     if (code != NULL) return code;
-    bool is_older = (identity->format != 0 && identity->format < CONTROL_FORMAT_OLDEST) ||
-                    version_formats(identity->version).control < control_format(context->control);
-    if (is_older || identity->format > CONTROL_FORMAT) {
-        text_append_format(why, "worker %s runs %s version of perun than the cluster, which has format %u. %s", id,
-                           is_older ? "an older" : "a newer", control_format(context->control),
-                           VERSION_MISMATCH_ADVICE);
-        return "incompatible_version";
-    }
     if (is_clock_ahead(identity, context, worker, &clock_ms)) {
         text_append_format(why,
                            "the start time (incarnation) of worker %s is %" PRIu64

@@ -43,6 +43,7 @@ static void fail_worker(struct request *req, const char *code, const struct text
     unsigned status = strcmp(code, "invalid_request") == 0   ? 400
                       : strcmp(code, "invalid_api_key") == 0 ? 401
                       : strcmp(code, "forbidden") == 0       ? 403
+                      : strcmp(code, "worker_deleted") == 0  ? 410
                                                              : 409;
     request_fail(req, status, code, "%s", text_builder_cstr(why));
 }

@@ -17,6 +17,7 @@
 #include "coordinator/api/routes/explain.h"
 #include "coordinator/api/routes/group_compile.h"
 #include "coordinator/api/routes/groups.h"
+#include "coordinator/control/state/formats.h"
 #include "coordinator/control/state/health.h"
 
 #define PENDING_DELETION "Pipeline '%s' is deleted, but stays until its sinks have received `removed` for its alarms"
@@ -398,6 +399,24 @@ static bool check_shard_changes(struct request *req, const struct put *put, cons
     return true;
 }
 
+/* Refuses a new shard on a worker that cannot read the state, because it would wait after its predecessors stop. */
+static bool check_successor_versions(struct request *req, const struct group *group, const struct command *command)
+{
+    const struct control *control = backend_control(req->backend);
+    for (uint32_t i = 0; group != NULL && i < command->group_put.placements.count; i++) {
+        const struct command_placement *placement = &command->group_put.placements.items[i];
+        if (placement->worker_id == NULL || control_instance(control, placement->pipeline_id) != NULL) continue;
+        const struct worker *worker = control_worker(control, placement->worker_id);
+        if (worker_reads_state_of(worker, group_newest_source(control, group, placement->pipeline))) continue;
+        request_fail(req, 409, "shards_busy",
+                     "The state of pipeline '%s' would move to worker %s, which runs an older version of perun. "
+                     "Upgrade that worker first",
+                     placement->pipeline, worker->id);
+        return false;
+    }
+    return true;
+}
+
 /* Checks that replacing the group with `next` loses nothing without the client's consent. The parameters are those of
  * api_check_backlogs, but `group` may be NULL. Returns as api_check_alarms does. */
 static bool check_losses(struct request *req, const struct group *group, const struct spec *next,
@@ -462,7 +481,8 @@ static void propose_put(struct request *req, const struct put *put)
         return;
     }
     bool is_edit = put->group != NULL && req->method != HTTP_DELETE;
-    if (is_edit && !skips_check && !check_group_edit(req, put->group, put->spec, compiled->uses, command)) {
+    if (!check_successor_versions(req, put->group, command) ||
+        (is_edit && !skips_check && !check_group_edit(req, put->group, put->spec, compiled->uses, command))) {
         command_free(command);
         return;
     }

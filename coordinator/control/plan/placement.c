@@ -353,7 +353,15 @@ static const struct placement_candidate *find_source(const struct placement *p, 
 {
     const struct instance *instance = request->instance != NULL ? request->instance : request->updated;
     if (instance == NULL || !p->has_mixed_protocols) return NULL;
-    return placement_find(p, copies_source(p->control, instance_host(instance)));
+    const struct worker *source = copies_source(p->control, instance_host(instance));
+    if (source == NULL && instance->reshard == RESHARD_SUCCESSOR)
+        source = group_newest_source(p->control, instance->group, instance_spec(instance)->name);
+    return placement_find(p, source);
+}
+
+static bool reads_state_of(const struct placement_candidate *candidate, const struct placement_candidate *source)
+{
+    return source == NULL || candidate->standby_protocol >= source->standby_protocol;
 }
 
 static struct placement_candidate *choose(struct placement *p, const struct placement_request *request)
@@ -364,7 +372,7 @@ static struct placement_candidate *choose(struct placement *p, const struct plac
     const struct placement_candidate *source = find_source(p, request);
     for (uint32_t i = 0; i < p->count; i++) {
         struct placement_candidate *candidate = &p->candidates[i];
-        if (source != NULL && candidate->standby_protocol < source->standby_protocol) continue;
+        if (!reads_state_of(candidate, source)) continue;
         if (placement_obstacle(candidate, request->pipeline) != PLACEMENT_FREE ||
             (request->is_prime_suspect && candidate->prime_suspects > 0))
             continue;
@@ -440,7 +448,8 @@ const struct worker *placement_stay(const struct placement *p, const struct spec
 static int choose_and_reserve(struct placement *p, const struct placement_request *request)
 {
     struct placement_candidate *chosen = placement_find(p, request->stay);
-    if (chosen != NULL && may_stay(chosen, request)) {
+    const struct placement_candidate *source = find_source(p, request);
+    if (chosen != NULL && may_stay(chosen, request) && reads_state_of(chosen, source)) {
         if (request->reason != NULL) text_append_cstr(request->reason, "stays on its current worker");
         return (int)(chosen - p->candidates);
     }
@@ -453,7 +462,7 @@ static int choose_and_reserve(struct placement *p, const struct placement_reques
     if (chosen != NULL)
         reserve(p, chosen, request);
     else if (request->pipeline->worker_selector.count == 0 && request->allowed == NULL && request->primary == NULL &&
-             !request->is_prime_suspect && find_source(p, request) == NULL)
+             !request->is_prime_suspect && source == NULL)
         p->is_exhausted = true; /* Skip the scan for the remaining instances in this plan. */
     for (uint32_t i = 0; is_replicated && i < p->count; i++) p->candidates[i].siblings = 0;
     return chosen == NULL ? -1 : (int)(chosen - p->candidates);

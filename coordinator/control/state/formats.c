@@ -1,6 +1,8 @@
 /* Derives what the nodes support from the versions that they have reported. */
 #include "coordinator/control/state/formats.h"
 
+#include "coordinator/control/state/copies.h"
+
 uint32_t control_format(const struct control *c)
 {
     return c->raised_format == 0 ? CONTROL_FORMAT_OLDEST : c->raised_format;
@@ -39,13 +41,23 @@ uint32_t control_older_nodes(const struct control *c, uint32_t format, struct te
 bool control_may_raise_format(const struct control *c)
 {
     if (control_format(c) >= CONTROL_FORMAT || c->members_count == 0) return false;
-    /* A restored cluster has no record of the workers that have its state, which may run an older release. */
+    /* The pipelines may still run on older workers. A restored cluster has no record of them. */
+    bool has_worker = false;
+    MAP_EACH (entry, &c->workers) has_worker |= !worker_is_lost(entry->value);
+    if (c->instances.count > 0 && !has_worker) return false;
     LIST_EACH (node, &c->attention)
         if (container_of(node, struct instance, attention)->copies.restored_from != NULL) return false;
     return control_older_nodes(c, CONTROL_FORMAT, NULL) == 0;
 }
 
-bool worker_reads_state_of(const struct worker *to, const struct worker *from)
+const struct worker *group_newest_source(const struct control *c, const struct group *group, const char *pipeline)
 {
-    return from == NULL || version_formats(to->version).standby >= version_formats(from->version).standby;
+    const struct worker *newest = NULL;
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (strcmp(instance_spec(instance)->name, pipeline) != 0) continue;
+        const struct worker *source = copies_source(c, instance_host(instance));
+        if (newest == NULL || !worker_reads_state_of(newest, source)) newest = source;
+    }
+    return newest;
 }

@@ -14,4 +14,10 @@ uint32_t control_older_nodes(const struct control *c, uint32_t format, struct te
 /* True if the leader should raise the format to CONTROL_FORMAT. */
 bool control_may_raise_format(const struct control *c);
 /* True if `to` can read the state that `from` sends. Returns true if `from` is NULL. */
-bool worker_reads_state_of(const struct worker *to, const struct worker *from);
+static inline bool worker_reads_state_of(const struct worker *to, const struct worker *from)
+{
+    return from == NULL || version_formats(to->version).standby >= version_formats(from->version).standby;
+}
+/* Returns the worker of the newest release among those that have a part of the pipeline's state, or NULL. The
+ * successors of a change of shards or feeds must be able to read that state. */
+const struct worker *group_newest_source(const struct control *c, const struct group *group, const char *pipeline);

@@ -14,6 +14,8 @@ from tests.harness.process import wait_until
 from tests.harness.stateful import RATE, Results, deploy, differences, finish, pair, standby
 from tests.upgrade.stopped_cluster import contents, crc32c, perun
 
+KEYED = 'stream S = E.from(mq, topic: "in").partition_by(k).aggregate(n: count()).to(mq, topic: "out")'
+
 
 def previous_release(folder, **options):
     """Returns a cluster whose nodes report the previous release, so it stays in that release's format."""
@@ -72,7 +74,7 @@ def test_a_member_that_is_down_throughout_holds_the_format_back(tmp_path, return
 
 def test_state_stays_on_the_only_new_worker_until_another_is_upgraded(tmp_path):
     with previous_release(tmp_path, coordinators=1, workers=2) as cluster:
-        deploy(cluster)
+        deploy(cluster, KEYED, partition_key="k")
         old, new = pair(cluster)
         for node in *cluster.coordinators, new:
             upgrade(cluster, node)
@@ -80,6 +82,13 @@ def test_state_stays_on_the_only_new_worker_until_another_is_upgraded(tmp_path):
         wait_until(lambda: standby(cluster)["reason"] == "the other workers run an older version of perun")
         assert cluster.api().get("/readyz?standbys=true").status == 200 and standby(cluster)["worker_id"] is None
         assert "too old to read the state" in cli.perun(cluster, "migrate", "g/p", "--to", old.id).stderr
+        edit = {
+            "pipelines": [
+                {"name": "p", "source": KEYED, "partition_key": "k", "replicas": 2, "worker_affinity": old.id}
+            ]
+        }
+        refusal = cluster.api().put("pipeline-groups/g?allow_duplicates=true", edit)
+        assert refusal.status == 409 and f"worker {old.id}, which runs an older version" in refusal.json["error"]
         upgrade(cluster, old)
         assert pair(cluster) == (new, old)
 
@@ -101,13 +110,22 @@ def test_a_backup_needs_the_new_version_once_a_worker_has_it(tmp_path):
 
 
 def test_a_dead_worker_ends_its_hold_on_the_format_and_must_be_upgraded(tmp_path):
-    flags = ["--worker-forget-after", "1"]
+    """The dead worker is frozen, and still runs a timer that has moved."""
+    flags = ["--worker-forget-after", "1", "--state-wait", "0", "--ping-misses", "20"]
     with previous_release(tmp_path, coordinators=1, workers=1, broker=False, coordinator_flags=flags) as cluster:
         (coordinator,), (worker,) = cluster.coordinators, cluster.workers
-        worker.kill()
+        cluster.deploy("g", {"p": "stream Beat = timer(1h)"})
         upgrade(cluster, coordinator)
+        worker.process.freeze()
+        cluster.wait_status(worker, "dead")
+        assert stored_format(coordinator.data_dir) == 10
+        cluster.workers.append(Worker(cluster, "w2", coordinator, worker.flags).start())
         wait_until(lambda: stored_format(coordinator.data_dir) == 11, 60, "the new format")
+        wait_until(lambda: cluster.placements()["g/p"] == ("w2", "Running"), 60, "the failover")
+        worker.process.thaw()
+        worker.process.wait(60)
         worker.start().process.wait_line("worker w1 runs an older version of perun")
+        assert "version differs" in cli.perun(cluster, "doctor").stdout
         upgrade(cluster, worker)
 
 

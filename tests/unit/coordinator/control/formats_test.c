@@ -117,7 +117,19 @@ TEST(restored_cluster_keeps_its_format_while_it_waits_for_the_workers)
     control_move_to_new_cluster(w.control, "restored", w.wall_ms);
     w.index = w.control->applied_index;
     CHECK_INT(put_member(&w, 1, NEW), 0);
+    CHECK_INT(join(&w, "w3", 1, NEW), 0);
     CHECK(!control_may_raise_format(w.control));
+    world_free(&w);
+}
+
+TEST(cluster_with_pipelines_keeps_its_format_until_a_worker_is_connected)
+{
+    struct world w;
+    world_init(&w);
+    CHECK(put_member(&w, 1, NEW) == 0 && world_deploy(&w, 1) == 0);
+    CHECK(!control_may_raise_format(w.control));
+    CHECK_INT(join(&w, "w1", 1, NEW), 0);
+    CHECK(control_may_raise_format(w.control));
     world_free(&w);
 }
 
