@@ -24,7 +24,6 @@ COMMANDS = [
         "apply site",
         "pause site/sum",
         "resume site/sum",
-        "backup save other.backup --force --allow-incomplete",
     ),
 ]
 FAULTS = re.compile(
@@ -87,6 +86,8 @@ def provoke_state_check(cluster):
 def check_commands(cluster, version):
     for command in COMMANDS:
         assert cluster.perun(version, command), command
+    if version == NEW:  # The backup of an upgraded worker requires the new version.
+        assert cluster.perun(version, "backup save other.backup --force --allow-incomplete")
     assert json.loads(cluster.perun(version, "doctor -o json", (0, 1, 2)))["findings"]
 
 
