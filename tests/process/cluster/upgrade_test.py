@@ -91,6 +91,10 @@ def check_opened_in_place(api, scenario, data_dirs, lines):
     assert not [line for line in lines if re.search("directory_(adopted|copied)", line)]
     if "cluster_id" in scenario:
         assert api.get("/health").json["cluster_id"] == scenario["cluster_id"]
+    wait_format_raised(data_dirs)
+
+
+def wait_format_raised(data_dirs):
     wait_until(lambda: all(int((d / "node").read_text().split()[-2]) >= CONTROL_FORMAT for d in data_dirs), 60)
 
 
@@ -132,8 +136,9 @@ def test_a_cluster_continues_in_place(tmp_path, archive):
 def test_a_cluster_continues_from_its_backup_and_its_workers(tmp_path, archive):
     sessions = unpack(archive, tmp_path)
     with fixed_ports(), FixedCluster(tmp_path) as cluster:
-        restore(tmp_path / "cluster.backup", [c.data_dir for c in cluster.coordinators])
-        stopped_cluster.check_continues(cluster, scenario_of(archive), sessions)
+        data_dirs = [c.data_dir for c in cluster.coordinators]
+        restore(tmp_path / "cluster.backup", data_dirs)
+        stopped_cluster.check_continues(cluster, scenario_of(archive), sessions, lambda: wait_format_raised(data_dirs))
 
 
 @for_each(CLUSTERS, having="expected_from_backup")
