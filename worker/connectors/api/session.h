@@ -13,6 +13,7 @@ struct connection_filter {
     bool skips_stored; /* A loader reads the stored messages, so the subscription does not need them. */
     bool has_read_stored; /* A replaced shard has received the stored messages, so they are not requested again. */
     bool repeats_stored; /* The stored messages are requested even if the session has this subscription. */
+    bool may_hide_retain; /* The session may have this subscription without Retain As Published. */
     bool was_subscribed; /* The pipeline has run with this filter or with an overlapping one that it replaces. */
     /* An earlier connection has subscribed to the same filter, and has received its stored messages. */
     bool is_in_session;

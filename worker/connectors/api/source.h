@@ -41,6 +41,9 @@ struct source_ops {
     /* Starts a round trip to the peer. on_quiet follows if the response arrives before any input. Returns false and
      * sends nothing while an input is unacknowledged or an earlier ping is unanswered. */
     bool (*ping)(struct connection *connection);
+    /* True if the owner has received every input that the peer had for it at the monotonic time `since_ns`. Otherwise
+     * starts a round trip to find that out, so the caller must poll. May be NULL. */
+    bool (*is_caught_up)(struct connection *connection, uint64_t since_ns);
     /* Calls on_drained when the session is empty and every input is acknowledged, unless the connection ends first.
      * The connection must be up and have no subscriptions. */
     void (*drain)(struct connection *connection);

@@ -78,7 +78,7 @@ int mqtt_frame_read(struct bytes in, struct mqtt_frame *out)
 /* The MQTT 5 properties that the client uses. All others are skipped. */
 struct properties {
     uint32_t receive_max, packet_bytes_max, keepalive_s, qos_max, has_retain, has_subscription_ids;
-    uint32_t session_expiry_s, subscription, subscriptions_count;
+    uint32_t has_shared_subscriptions, session_expiry_s, subscription, subscriptions_count;
     struct bytes encoded; /* The whole block. */
 };
 
@@ -139,6 +139,7 @@ static void read_property(struct reader *r, struct properties *out)
     if (id == 0x24) out->qos_max = value;
     if (id == 0x25) out->has_retain = value;
     if (id == 0x29) out->has_subscription_ids = value;
+    if (id == 0x2a) out->has_shared_subscriptions = value;
     if (id == 0x0b && (out->subscriptions_count++ == 0 || value < out->subscription)) out->subscription = value;
 }
 static bool read_block(struct bytes block, struct properties *out)
@@ -163,7 +164,8 @@ int mqtt_connack_read(struct bytes body, bool is_v5, struct mqtt_connack *out)
                            .session_expiry_s = UINT32_MAX,
                            .qos_max = 2,
                            .has_retain = 1,
-                           .has_subscription_ids = is_v5};
+                           .has_subscription_ids = UINT32_MAX,
+ .has_shared_subscriptions = is_v5};
     uint32_t flags = read_u8(&r), code = read_u8(&r);
     /* An older broker responds to an MQTT 5 CONNECT with a two-byte CONNACK that has no properties. */
     if (is_v5 && r.left > 0) read_properties(&r, &p);
@@ -176,7 +178,9 @@ int mqtt_connack_read(struct bytes body, bool is_v5, struct mqtt_connack *out)
                                  .session_expiry_s = p.session_expiry_s,
                                  .qos_max = (uint8_t)p.qos_max,
                                  .has_retain = p.has_retain != 0,
-                                 .has_subscription_ids = p.has_subscription_ids != 0};
+                                 .has_subscription_ids = is_v5 && p.has_subscription_ids != 0,
+ .has_shared_subscriptions = p.has_shared_subscriptions != 0,
+ .names_subscription_ids = p.has_subscription_ids != UINT32_MAX};
     return 0;
 }
 
@@ -376,10 +380,10 @@ void mqtt_subscribe_write(struct bytes_buffer *out, const struct mqtt_subscribe 
     if (is_v5) at = put_varint(at, properties);
     if (is_v5 && properties > 0) at = put_varint(put_u8(at, 0x0b), s->subscription);
     for (size_t i = 0; i < s->count; i++) {
-        uint8_t retain_options = s->filters[i].skips_retained ? 2u << 4 | 1u << 3 : 1u << 4;
-        if (s->filters[i].repeats_retained) retain_options = 0;
-        if (s->filters[i].has_read_retained) retain_options = 2u << 4;
-        at = put_u8(put_string(at, text_of(s->filters[i].filter)), s->filters[i].qos | (is_v5 ? retain_options : 0));
+        const struct mqtt_filter *filter = &s->filters[i];
+        uint32_t handling = filter->has_read_retained ? 2 : filter->repeats_retained ? 0 : 1;
+        uint32_t retain_options = handling << 4 | (uint32_t)filter->keeps_retain_flag << 3;
+        at = put_u8(put_string(at, text_of(filter->filter)), filter->qos | (is_v5 ? retain_options : 0));
     }
     end(out, at);
 }

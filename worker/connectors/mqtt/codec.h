@@ -53,7 +53,8 @@ struct mqtt_connack {
     uint32_t session_expiry_s; /* UINT32_MAX unless the broker overrides the client's value. */
     uint8_t qos_max; /* Defaults to 2. */
     bool has_retain; /* Retained messages are supported. Defaults to true. */
-    bool has_subscription_ids; /* Defaults to true in MQTT 5. */
+    bool has_subscription_ids, has_shared_subscriptions; /* Both default to true in MQTT 5. */
+    bool names_subscription_ids; /* The packet has that property, even if only with its default value. */
 };
 struct mqtt_publish {
     struct text topic;
@@ -103,12 +104,15 @@ void mqtt_ack_write(struct bytes_buffer *out, enum mqtt_type type, uint16_t id);
 struct mqtt_filter {
     const char *filter;
     uint8_t qos;
-    bool skips_retained; /* Selects Retain Handling 2 instead of 1, and Retain As Published. MQTT 5 only. */
-    bool has_read_retained; /* Selects only Retain Handling 2, so that no message has the retain flag. MQTT 5 only. */
-    bool repeats_retained; /* Selects Retain Handling 0 instead of 1. MQTT 5 only. */
+    /* The options of MQTT 5. Retain Handling is 1 by default. */
+    bool has_read_retained; /* Selects Retain Handling 2. */
+    bool repeats_retained; /* Selects Retain Handling 0, unless has_read_retained is set. */
+    bool keeps_retain_flag; /* Selects Retain As Published. */
 };
-/* A flag in the subscription identifier while overlapping filters are exchanged. See client_write_exchange. */
-#define MQTT_SUBSCRIPTION_EXCHANGE (1u << 20)
+/* Flags in a subscription identifier. Brokers store them in their sessions. See client_subscribe.c. */
+#define MQTT_SUBSCRIPTION_EXCHANGE (1u << 20) /* Overlapping filters are being exchanged. */
+#define MQTT_SUBSCRIPTION_STORED (1u << 21) /* The request has asked for the stored messages. */
+#define MQTT_SUBSCRIPTION_TEST (MQTT_SUBSCRIPTION_EXCHANGE | MQTT_SUBSCRIPTION_STORED) /* Its messages are copies. */
 struct mqtt_subscribe {
     uint16_t id;
     uint32_t subscription; /* MQTT 5 subscription identifier, or 0 for none. */

@@ -1,0 +1,59 @@
+/* During an exchange, an old filter causes one QoS 0 copy of each of its messages. If the message was published with
+ * QoS 0, the copy of the new filter looks the same and is next to it, so only the first of the two is discarded. */
+#include "worker/connectors/mqtt/replaced_filters.h"
+
+#include "common/base/fold_hash.h"
+#include "common/base/mem.h"
+#include "common/base/topic.h"
+#include "worker/connectors/mqtt/options.h"
+
+void replaced_filters_add(struct replaced_filters *replaced, const char *filter, uint64_t position)
+{
+    if (replaced->count > 0 && replaced->items[replaced->count - 1].until <= position) replaced_filters_free(replaced);
+    replaced->items = mem_realloc_array(replaced->items, replaced->count + 1, sizeof *replaced->items);
+    replaced->items[replaced->count++] = (struct replaced_filter){mem_strdup(filter), UINT64_MAX, UINT64_MAX};
+}
+
+void replaced_filters_on_suback(struct replaced_filters *replaced, uint64_t position)
+{
+    for (uint32_t i = 0; i < replaced->count; i++)
+        if (replaced->items[i].after == UINT64_MAX) replaced->items[i].after = position;
+}
+
+void replaced_filters_on_unsuback(struct replaced_filters *replaced, uint64_t position)
+{
+    for (uint32_t i = 0, left = MQTT_FILTERS_PER_REQUEST; i < replaced->count && left > 0; i++) {
+        if (replaced->items[i].until != UINT64_MAX) continue;
+        replaced->items[i].until = position;
+        left--;
+    }
+}
+
+static bool is_replaced(const struct replaced_filters *replaced, struct text topic, uint64_t position)
+{
+    for (uint32_t i = 0; i < replaced->count; i++) {
+        const struct replaced_filter *old = &replaced->items[i];
+        if (old->after < position && position <= old->until && topic_matches(text_of(old->filter), topic)) return true;
+    }
+    return false;
+}
+
+bool replaced_filters_inspect(struct replaced_filters *replaced, const struct mqtt_publish *publish, uint64_t position)
+{
+    if (publish->qos > 0 || publish->subscriptions_count > 1) return false; /* Several identifiers mean one copy. */
+    if (publish->subscription == MQTT_SUBSCRIPTION_TEST) return true;
+    if (!is_replaced(replaced, publish->topic, position)) return false;
+    struct text payload = text_slice((const char *)publish->payload.data, publish->payload.length);
+    uint64_t hash = fold_hash(payload, 0, fold_hash(publish->topic, 0, 0));
+    if (hash == replaced->discarded_hash && position == replaced->discarded_position + 1) return false;
+    replaced->discarded_hash = hash;
+    replaced->discarded_position = position;
+    return true;
+}
+
+void replaced_filters_free(struct replaced_filters *replaced)
+{
+    for (uint32_t i = 0; i < replaced->count; i++) free(replaced->items[i].filter);
+    free(replaced->items);
+    *replaced = (struct replaced_filters){0};
+}
