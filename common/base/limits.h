@@ -247,6 +247,9 @@
 /* A gap or a marked input marks the results of `latest_by` for at most this long. Most ids have reported again by then,
  * and an alarm cannot clear during the mark. */
 #define LIMIT_LATEST_MARK_MS 900000
+#define LIMIT_UNMARKED_OUTAGE_MS 2000 /* A shorter outage, such as a reconnect or a planned move, marks no total. */
+/* An input with QoS 0 shows for this long that outages lose inputs. That covers a device that reports once a day. */
+#define LIMIT_VOLATILE_INPUT_MS UINT64_C(90000000)
 /* If the clock of a key jumps, an alarm that reads now() is tested for the minutes of at most the last 31 days. */
 #define LIMIT_ALARM_CATCH_UP_MS INT64_C(2678400000)
 #define LIMIT_EXPECT_COLUMNS_MAX 8u /* Parts of the key of an alarm with `expect`. */

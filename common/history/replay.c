@@ -139,7 +139,8 @@ static void apply_to_connection(struct history_replay *replay, const struct hist
         return;
     }
     uint32_t route = replay->routes[subscription];
-    struct metadata metadata = {record->headers, record->detail == HISTORY_RETAINED};
+    bool is_correction = record->detail == HISTORY_CORRECTION;
+    struct metadata metadata = {record->headers, record->detail == HISTORY_RETAINED || is_correction, is_correction};
     metadata.is_retained |=
         record->detail == HISTORY_RETAINED_FOR_TABLES && replay->subscriptions[subscription].is_table_only;
     if (!metadata_is_empty(&metadata)) pipeline_set_metadata(replay->pipeline, &metadata);
@@ -189,8 +190,8 @@ int history_replay_apply(struct history_replay *replay, const struct history_rec
 {
     struct pipeline_result result;
     if (record->kind == HISTORY_BEGIN) replay->now_ms = record->time_ms;
-    if (record->kind != HISTORY_RESTART)
-        fire_timers_before(replay, record->kind == HISTORY_CLOCK_STEP ? record->number : record->time_ms);
+    bool has_own_time = record->kind == HISTORY_CLOCK_STEP || record->kind == HISTORY_OUTAGE;
+    if (record->kind != HISTORY_RESTART) fire_timers_before(replay, has_own_time ? record->number : record->time_ms);
     switch (record->kind) {
     case HISTORY_ERROR: break;
     case HISTORY_GAP: replay->gap_end_ms = record->number; break;
@@ -198,6 +199,12 @@ int history_replay_apply(struct history_replay *replay, const struct history_rec
     case HISTORY_END:
     case HISTORY_CLOCK: pipeline_advance(replay->pipeline, replay->now_ms); break;
     case HISTORY_RESTART: restart(replay, record); break;
+    case HISTORY_OUTAGE:
+        if (record->detail == PIPELINE_STATE_RESET)
+            pipeline_note_reset(replay->pipeline, (struct bytes){0}, record->number);
+        else
+            pipeline_note_outage(replay->pipeline, record->detail, record->number, record->time_ms);
+        break;
     case HISTORY_CLOCK_STEP:
         pipeline_step_clock(replay->pipeline, record->number, record->time_ms);
         replay->now_ms = record->time_ms;

@@ -38,7 +38,7 @@ int history_record_read(struct bytes *in, struct history_record *out)
     struct bytes rest = *in;
     struct head head;
     if (!bytes_take(&rest, &head, sizeof head)) return ERR_NOT_FOUND;
-    if (head.kind > HISTORY_STATE || head.time_ms > CLOCK_MS_MAX || head.number > CLOCK_MS_MAX ||
+    if (head.kind > HISTORY_OUTAGE || head.time_ms > CLOCK_MS_MAX || head.number > CLOCK_MS_MAX ||
         head.topic_bytes > UINT16_MAX || head.headers_bytes > LIMIT_BODY_BATCH_BYTES_MAX ||
         head.payload_bytes > 2 * LIMIT_BODY_BATCH_BYTES_MAX)
         return ERR_CORRUPT;

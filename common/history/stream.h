@@ -35,6 +35,8 @@ enum history_record_kind {
     /* `payload` is the next part of an engine snapshot that replaces the state, and `detail` is an enum history_part.
      * An empty snapshot clears the state. These records are sent only on request, in place of HISTORY_TABLES. */
     HISTORY_STATE = 16,
+    /* `detail` is an enum pipeline_outage that has happened at the time `number`. Totals may lack inputs. */
+    HISTORY_OUTAGE = 17,
 };
 
 enum history_part {
@@ -54,6 +56,7 @@ enum history_retain {
     HISTORY_NOT_RETAINED = 0,
     HISTORY_RETAINED = 1,
     HISTORY_RETAINED_FOR_TABLES = 2, /* Only a subscription for a lookup table sees the retain flag. */
+    HISTORY_CORRECTION = 3, /* See metadata.is_correction. */
 };
 
 struct history_record { /* A decoded record borrows from the input. */

@@ -148,7 +148,10 @@ static void complete_output(struct pipeline *p, struct stage *stage, struct key 
     steps_left = work_suspend(&p->vm.work);
     bool is_built = build_output(p, stage, output, &stored, &built);
     work_resume(&p->vm.work, steps_left);
+    bool had_advisory = p->current.has_advisory;
+    p->current.has_advisory = false; /* A transition is not a total. */
     if (is_built) output->deliver(p, stage, key, &built);
+    p->current.has_advisory = had_advisory;
 }
 
 void alarm_output_run(struct pipeline *p, struct stage *stage, const struct alarm_output *output)

@@ -247,11 +247,16 @@ static bool join_on_event(struct pipeline *p, struct stage *stage, const struct 
         /* An event in the gap may have replaced this one. */
         stage->is_incomplete |= expires_ms >= stage->now_ms && gap_follows(&p->gap, expires_ms - join->length_ms);
     }
+    bool had_advisory = p->current.has_advisory;
+    if (UNLIKELY(had_advisory)) stage->advisory.until_ms = clock_shifted(stage->now_ms, 1);
+    /* A stored partner may have an advisory mark. */
+    p->current.has_advisory |= stage->advisory.until_ms != 0 && stage->now_ms - join->length_ms < stage->advisory.until_ms;
     if (is_complete) select_key(p, stage, cell);
     if (is_complete && ((const struct join *)stage->context)->has_rows)
         (void)emit_combinations(p, stage, cell, 0);
     else if (is_complete)
         (void)emit_joined(p, stage, cell->head, NULL);
+    p->current.has_advisory = had_advisory;
     schedule(p, stage, cell);
     return false;
 }

@@ -33,7 +33,8 @@ struct latest_head {
     uint64_t row; /* For an id, the index of its row. For a total, 1 + the index of the first free row, or 0. */
 };
 struct latest_link { /* Follows the values and the aggregate record of a row. */
-    uint32_t is_used;
+    uint16_t is_used;
+    uint8_t has_advisory, has_advisory_below; /* The advisory mark of the values, and of any row in the subtree. */
     uint32_t next_free; /* 1 + the index of the next free row, or 0. */
 };
 
@@ -110,14 +111,18 @@ static void compute_record(struct pipeline *p, struct stage *stage, struct cell 
     const struct latest *l = stage->context;
     struct retained *record = record_of(stage, total, row);
     aggregates_clear(l->aggregates, &stage->store.pool, record);
-    if (link_of(stage, total, row)->is_used) {
+    struct latest_link *link = link_of(stage, total, row);
+    link->has_advisory_below = link->has_advisory;
+    if (link->is_used) {
         for (uint32_t i = 0; i < l->program->arguments_count; i++)
             l->values[i] = retained_get(&cell_row(&stage->store, total, row)[i], &p->vm.work);
         aggregates_add(l->aggregates, &stage->store.pool, record, &p->vm.work, l->values);
     }
-    for (uint64_t child = 2 * (uint64_t)row + 1; child <= 2 * (uint64_t)row + 2 && child < total->rows_count; child++)
+    for (uint64_t child = 2 * (uint64_t)row + 1; child <= 2 * (uint64_t)row + 2 && child < total->rows_count; child++) {
         aggregates_merge(l->aggregates, &stage->store.pool, record, &p->vm.work,
                          record_of(stage, total, (uint32_t)child));
+        link->has_advisory_below |= link_of(stage, total, (uint32_t)child)->has_advisory_below;
+    }
 }
 
 static void update_path(struct pipeline *p, struct stage *stage, struct cell *total, uint32_t row)
@@ -172,12 +177,16 @@ static void emit_total(struct pipeline *p, struct stage *stage, struct cell *tot
     if (p->event_time != NULL) p->vm.now_ms = p->scheduler.clock_ms;
     stage_check_interrupt(p, stage);
     stage_select(p, stage, total);
-    stage->is_incomplete |=
-        gap_follows(&p->gap, p->vm.now_ms - clock_earlier(stage->op->window->keep, LIMIT_LATEST_MARK_MS));
+    int64_t start_ms = p->vm.now_ms - clock_earlier(stage->op->window->keep, LIMIT_LATEST_MARK_MS);
+    stage->is_incomplete |= gap_follows(&p->gap, start_ms);
+    bool had_advisory = p->current.has_advisory;
+    p->current.has_advisory = (total->rows_count > 0 && link_of(stage, total, 0)->has_advisory_below != 0) ||
+                              (UNLIKELY(stage->advisory.until_ms != 0) && advisory_follows(p, stage, start_ms));
     if (build_result(p, stage, total, &result)) {
         if (UNLIKELY(p->vm.work.is_interrupted)) (void)stage_mark_event(p, stage, partition_of(stage, total));
         stage_emit(p, stage, partition_of(stage, total), &result);
     }
+    p->current.has_advisory = had_advisory;
     p->vm.now_ms = event_ms;
     /* The cells of a partition depend on each other, so stage_shed() must not remove one of them. */
     stage->selected = PROGRAM_NONE;
@@ -266,6 +275,7 @@ static bool latest_on_event(struct pipeline *p, struct stage *stage, const struc
     stage_set_due(p, stage, id, due_ms);
     cell_set_due(&stage->store, total, STORE_NEVER);
     store_values(p, stage, cell_row(&stage->store, total, (uint32_t)next.row));
+    link_of(stage, total, (uint32_t)next.row)->has_advisory = p->current.has_advisory;
     update_path(p, stage, total, (uint32_t)next.row);
     emit_total(p, stage, total);
     return false;

@@ -508,13 +508,16 @@ static int compare_age(const void *a, const void *b)
 struct cell_header { /* The serialized form of struct cell. */
     uint64_t created_tick;
     int64_t incomplete_until_ms, due_ms;
-    uint32_t key_length, key_extra_length, rows_count, renewals_left;
+    uint32_t key_length;
+    uint16_t key_extra_length, has_advisory;
+    uint32_t rows_count, renewals_left;
 };
 static void write_cell(const struct store *store, const struct cell *cell, struct bytes_buffer *out)
 {
     struct cell_header header = {.created_tick = cell->created_tick,
                                  .incomplete_until_ms = cell->incomplete_until_ms,
                                  .renewals_left = cell->renewals_left,
+                                 .has_advisory = cell->has_advisory,
                                  .due_ms = cell->due_ms,
                                  .key_length = cell->key_length,
                                  .key_extra_length = cell->key_extra_length,
@@ -590,6 +593,7 @@ static bool read_cell(struct store *store, struct bytes *in, uint64_t tick_offse
     cell->created_tick = tick_offset + header.created_tick;
     cell->incomplete_until_ms = header.incomplete_until_ms;
     cell->renewals_left = header.renewals_left;
+    cell->has_advisory = header.has_advisory != 0;
     if (header.due_ms != STORE_NEVER) cell_set_due(store, cell, header.due_ms);
     if (!read_converted(store, source, false, cell->head, cell_bytes(store, cell), in)) return false;
     for (uint32_t i = 0; i < header.rows_count; i++) {

@@ -34,6 +34,7 @@ struct cell { /* Keep this struct small, because stores with a million cells are
     /* Results are incomplete up to this time, and then for `renewals_left` calls of stage_renew(). See budget.h. */
     int64_t incomplete_until_ms;
     uint32_t renewals_left;
+    bool has_advisory; /* The open window may lack inputs. Only windows without time bounds use it. See advisory.h. */
     int64_t due_ms;
     /* Followed by the head's raw bytes, struct cell_rows (if the layout has rows) and the key. */
     struct retained head[];

@@ -167,6 +167,7 @@ static inline void record_progress(struct pipeline *p, const struct source *sour
     if (source->log->count > 0) has_risen |= partitions_observe(p, source, time_ms);
     if (!has_risen) return;
     if (UNLIKELY(p->gap.phase == GAP_OPEN)) gap_close(p, source, time_ms);
+    if (UNLIKELY(p->advisories.has_open)) advisory_close(p, time_ms);
     time->newest_ms = clock_later(time->newest_ms, time_ms);
     if (LIKELY(!time->is_unsettled)) event_time_advance(p);
 }
@@ -208,6 +209,7 @@ bool event_time_admit(struct pipeline *p, const struct source *source, struct te
 
 void event_time_report_late(struct pipeline *p, struct stage *stage)
 {
+    if (stream_is_correcting(p)) return; /* A correction is often old, and must not become a dead letter. */
     counter_add(&stage->events_late, 1);
     p->counters.last_late_by_ms = (uint64_t)(p->scheduler.clock_ms - stage->now_ms);
     p->event_time->is_late = p->event_time->is_unsettled = true;

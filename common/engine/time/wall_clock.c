@@ -226,6 +226,7 @@ void pipeline_step_clock(struct pipeline *p, uint64_t from_ms, uint64_t to_ms)
     while (!pipeline_catch_up(p, (uint64_t)before_ms)) continue;
     if (p->event_time == NULL) step_processing_time(p, (int64_t)to_ms);
     gap_step_clock(p, before_ms, (int64_t)to_ms);
+    advisory_step_clock(p, (int64_t)to_ms - before_ms);
     watermark_shift(&p->watermark, (int64_t)to_ms - before_ms);
     limit_outages(p);
 }

@@ -7,6 +7,7 @@
 #include "worker/runtime/health/backlog_watch.h"
 #include "worker/runtime/health/skips.h"
 #include "worker/runtime/input/cursor.h"
+#include "worker/runtime/input/outage.h"
 #include "worker/runtime/input/input_queue.h"
 #include "worker/runtime/input/timekeeping.h"
 #include "worker/runtime/output/deferred.h"
@@ -72,6 +73,7 @@ struct feed { /* See feed.h. */
     struct deferred_queue deferred;
     struct bytes_buffer reports; /* Pointers to the runner reports that wait for a sync of the journal. */
     struct timekeeping time;
+    struct feed_outage outage;
     struct standby_failure_events failure_events; /* Set while the feed follows a log. */
 };
 

@@ -48,3 +48,6 @@ void timekeeping_on_partitions(void *self,
 uint64_t timekeeping_peek(const struct runner *runner);
 /* Makes the runner fall behind, and adds the current time to the input queue. */
 void timekeeping_queue_clock(struct runner *runner);
+/* False if no record may be broadcast now. The engine must not change within a message or during a pause, but the input
+ * queue can. */
+bool timekeeping_accepts_changes(const struct runner *runner);

@@ -12,6 +12,7 @@
 #include "common/engine/operators/tables.h"
 #include "worker/replication/history_files.h"
 #include "worker/replication/journal_file.h"
+#include "worker/runtime/input/outage.h"
 #include "worker/runtime/loading/tables.h"
 #include "worker/runtime/runner.h"
 #include "worker/runtime/runner_data.h"
@@ -276,7 +277,7 @@ static void put_message(const struct history_reader *r, const struct sources *so
     bool is_member = sources->fed_channel != PROGRAM_NONE;
     const struct subscription *s = match(sources, is_member ? sources->fed_channel : record->channel, record->topic);
     if (s == NULL) return;
-    enum history_retain retain = !record->is_retained                         ? HISTORY_NOT_RETAINED
+    enum history_retain retain = record->is_correction ? HISTORY_CORRECTION : !record->is_retained ? HISTORY_NOT_RETAINED
                                  : is_member && record->kind == INPUT_MESSAGE ? HISTORY_RETAINED_FOR_TABLES
                                                                               : HISTORY_RETAINED;
     put(r, (struct history_record){.kind = HISTORY_MESSAGE,
@@ -317,6 +318,12 @@ static bool is_reset(const struct input_record *record)
     return record->kind == INPUT_PROGRAM && record->subscription == PROGRAM_RESETS_STATE;
 }
 
+/* A replay discards its state only together with the whole pipeline, so the marks of an edit do not apply to it. */
+static bool is_reset_mark(const struct input_record *record)
+{
+    return record->kind == INPUT_OUTAGE && record->subscription == PIPELINE_STATE_RESET && record->payload.length == 0;
+}
+
 static bool is_change(const struct input_record *record, enum member_change change)
 {
     return record->kind == INPUT_MEMBER && record->subscription == change;
@@ -328,7 +335,7 @@ static bool skips_input_queue(const struct file_position *at, const struct input
     enum input_kind kind = record->kind;
     return record->member == at->member &&
            (kind == INPUT_ROWS || kind == INPUT_ROWS_END || kind == INPUT_EVENT || kind == INPUT_ALARM_REMOVED ||
-            kind == INPUT_STATE || is_reset(record) || (kind == INPUT_RESTART && !record->is_broadcast) ||
+            kind == INPUT_STATE || is_reset(record) || is_reset_mark(record) || (kind == INPUT_RESTART && !record->is_broadcast) ||
             (kind == INPUT_TABLE_LOADED && record->subscription != 0) || is_change(record, MEMBER_RETAINED));
 }
 
@@ -339,6 +346,9 @@ static void put_at_cursor(struct history_reader *r, const struct sources *source
         put_snapshot(r, record->payload, false);
     } else if (is_reset(record)) {
         if (r->query.wants_state) put(r, (struct history_record){.kind = HISTORY_STATE, .detail = HISTORY_PART_LAST});
+    } else if (is_reset_mark(record)) {
+        if (r->query.wants_state)
+            put(r, (struct history_record){HISTORY_OUTAGE, PIPELINE_STATE_RESET, record->number, .number = record->number});
     } else if (record->kind == INPUT_RESTART) {
         put(r, (struct history_record){HISTORY_RESTART, (uint8_t)record->subscription, .time_ms = record->number});
     } else if (record->kind == INPUT_MEMBER) {
@@ -368,6 +378,10 @@ static void put_broadcast(const struct history_reader *r, const struct input_rec
         out.kind = record->kind == INPUT_RESTART ? HISTORY_RESTART : HISTORY_CLOCK_STEP;
         out.detail = (uint8_t)record->subscription;
         if (record->kind == INPUT_RESTART && r->has_earlier_inputs) put_downtime(r, record->number);
+        put(r, out);
+    } else if (record->kind == INPUT_OUTAGE && outage_concerns(record, r->main.member)) {
+        out.kind = HISTORY_OUTAGE;
+        out.detail = (uint8_t)record->subscription;
         put(r, out);
     }
 }
@@ -617,7 +631,8 @@ static void step_main(struct history_reader *r)
         skip_superseded(r, before);
         return;
     }
-    bool is_first = begin_if_due(r), has_time = input_kind_has_time(record.kind);
+    /* An INPUT_OUTAGE precedes the INPUT_RESTART, and must not hide the downtime or its end. */
+    bool is_first = begin_if_due(r), has_time = input_kind_has_time(record.kind) && record.kind != INPUT_OUTAGE;
     if (r->has_begun && has_time && record.number >= r->query.until_ms) {
         if (record.kind == INPUT_RESTART && r->has_earlier_inputs) {
             record.number = r->query.until_ms;
@@ -648,7 +663,7 @@ static void list_takeovers_of_file(struct journal_reader *file, struct state_ver
             state_version_apply(&version, &record);
             if (version.epoch > before.epoch && version.index == before.index && takeover.epoch == 0)
                 takeover = (struct history_position){before.epoch, before.index};
-            if (!input_kind_has_time(record.kind)) continue;
+            if (!input_kind_has_time(record.kind) || record.kind == INPUT_OUTAGE) continue;
             if (record.kind == INPUT_RESTART && record.subscription == 1) takeover.index = UINT64_MAX;
             if (takeover.epoch != 0) bytes_buffer_append(out, &takeover, sizeof takeover);
             takeover.epoch = 0;
