@@ -1,11 +1,14 @@
 /* Reads and changes session lists. Only checking and masking parse the descriptions. */
 #include "common/catalog/session_list.h"
 
+#include <inttypes.h>
+
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/catalog/connector_params.h"
 
 #define RETIRED_MARK '-'
+#define LOAD_MARK '!'
 
 /* ---- Reading ---- */
 
@@ -43,6 +46,24 @@ bool session_list_has_retired(const char *list)
     for (struct text rest = text_of(list); session_list_next(&rest, &record);)
         if (record.is_retired) return true;
     return false;
+}
+
+/* ---- Load marks ---- */
+
+uint64_t session_list_load_mark(const char *list)
+{
+    struct text layout, mark;
+    return text_cut(session_list_first(list).layout, LOAD_MARK, &layout, &mark) ? strtoull(mark.data, NULL, 16) : 0;
+}
+
+const char *session_record_with_load_mark(const char *line, uint64_t mark, struct text_builder *scratch)
+{
+    if (mark == 0) return line;
+    struct session_record record = session_list_first(line);
+    text_append(scratch, record.layout);
+    text_append_format(scratch, "%c%016" PRIx64, LOAD_MARK, mark);
+    text_append(scratch, record.description);
+    return scratch->length <= LIMIT_SESSION_RECORD_BYTES_MAX ? text_builder_cstr(scratch) : line;
 }
 
 /* ---- Changing ---- */

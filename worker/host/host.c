@@ -7,6 +7,7 @@
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "common/catalog/session_list.h"
 #include "worker/buffer/state_dir.h"
 #include "worker/connectors/api/send_window.h"
 #include "worker/host/host_internal.h"
@@ -256,6 +257,7 @@ static struct runner *slot_take_next(struct pipeline_slot *slot, struct slot_met
     slot_metrics_create(host->metrics, metrics, runner);
     runner->tail = slot->tail;
     runner_set_brokers(runner, slot->brokers);
+    runner_inherit_load(runner, slot->load_mark, false);
     host_load_field_history(host, runner);
     runner->handoff.is_paused = runner->status.is_paused = slot->is_group_paused;
     runner->handoff.cleared_before = slot->origin.cleared_before;
@@ -587,8 +589,9 @@ static void on_recorded_task(struct thread_task *task)
 void host_set_sessions(struct host *host, const struct run_assignment *spec)
 {
     struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
-    if (slot == NULL || slot->epoch != spec->epoch || slot->next == NULL || slot->record != RECORD_REPORTED) return;
-    if (!runner_is_recorded(slot->next, spec)) return;
+    if (slot == NULL || slot->epoch != spec->epoch) return;
+    slot->load_mark = session_list_load_mark(spec->sessions);
+    if (slot->next == NULL || slot->record != RECORD_REPORTED || !runner_is_recorded(slot->next, spec)) return;
     slot->record = RECORD_STORED;
     if (slot->phase == SLOT_ACTIVE) slot_post(slot, on_recorded_task);
 }
@@ -707,6 +710,7 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot_set_coverage(slot, spec->history);
     mem_replace(&slot->brokers, spec->brokers);
     slot_assign_readers(slot, spec);
+    slot->load_mark = session_list_load_mark(spec->sessions);
     slot->sessions_lost = 0;
     slot->has_state = slot->needs_report = false;
     mem_free_at(&slot->state_lost);

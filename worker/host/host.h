@@ -97,7 +97,7 @@ void host_set_members(struct host *host, const struct run_assignment *spec); /* 
 void host_set_brokers(struct host *host, const struct run_assignment *spec); /* Applies run_assignment.brokers. */
 /* Applies run_assignment.output_readers. */
 void host_set_output_readers(struct host *host, const struct run_assignment *spec);
-/* Lets a new version subscribe if run_assignment.sessions now lists its record. */
+/* Lets a new version subscribe if run_assignment.sessions now lists its record. Also applies the load mark. */
 void host_set_sessions(struct host *host, const struct run_assignment *spec);
 void host_set_coverage(struct host *host, const char *pipeline_id, uint64_t epoch, struct run_history history);
 /* Returns the approximate size of the state of stopped runners that another worker may still need. */

@@ -187,6 +187,7 @@ struct pipeline_slot {
     struct dependencies *dependencies; /* Those of `next`, or NULL unless the assignment is paused. */
     char *missing; /* Names the dependencies that this worker lacks, or is NULL. */
     enum record_phase record;
+    uint64_t load_mark; /* Of the last version that ran, according to the latest assignment. */
     struct runner *runner; /* The open runner. */
     /* Non-NULL while `next` waits for probes or for the coordinators' permission. The old runner keeps running. */
     struct preflight *preflight;

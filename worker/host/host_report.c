@@ -217,6 +217,10 @@ void host_on_report(struct thread_task *task)
     case REPORT_TRACED: slot_on_traced(slot, report); break;
     case REPORT_HAS_STATE: on_has_state(slot, report->runner); break;
     case REPORT_VOLATILE_INPUTS: on_volatile_inputs(slot); break;
+    case REPORT_LOAD_MARK:
+        slot->needs_report = true;
+        slot_refresh_state(slot);
+        break;
     case REPORT_ALARMS_REMOVED: on_alarms_removed(slot, report->runner); break;
     case REPORT_STANDBY_IN_SYNC:
     case REPORT_STANDBY_LOST: slot_on_standby(slot, report); break;

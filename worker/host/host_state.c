@@ -3,6 +3,7 @@
 
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "common/catalog/session_list.h"
 #include "worker/host/host_internal.h"
 
 /* Also covers a runner that has just closed, because its last losses would otherwise go unreported. */
@@ -44,10 +45,15 @@ static enum run_claim reported_claim(const struct pipeline_slot *slot)
     if (slot_is_sink_down(slot)) return RUN_CLAIM_PROCESSING;
     return slot->claim == RUN_CLAIM_READY && awaits_tables(slot) ? RUN_CLAIM_NONE : slot->claim;
 }
-static const char *session_record(const struct pipeline_slot *slot)
+/* The result is borrowed from a runner or from `scratch`. */
+static const char *session_record(const struct pipeline_slot *slot, struct text_builder *scratch)
 {
     if (slot->next != NULL && slot->record == RECORD_REPORTED) return slot->next->sessions;
-    return has_current_runner(slot) ? slot->runner->sessions : NULL;
+    if (!has_current_runner(slot)) return NULL;
+    uint64_t mark = 0;
+    for (uint32_t i = 0; i < slot->runner->channels_count; i++)
+        mark |= slot->runner->channels[i]->shared.loading_filters;
+    return session_record_with_load_mark(slot->runner->sessions, mark, scratch);
 }
 static bool has_retired_sessions(const struct runner *runner)
 {
@@ -86,14 +92,14 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
     if (!is_logged) log_state(slot);
     if (host->is_closing || host->events.on_state == NULL) return;
     uint64_t standby = slot->previous_standby == 0 || slot->keeps_previous_standby ? slot->standby : 0;
-    OWNED(text_builder) brokers = {0};
+    OWNED(text_builder) brokers = {0}, record = {0};
     if (has_current_runner(slot)) runner_list_brokers(slot->runner, &brokers);
     struct run_report report = {.pipeline_id = slot->pipeline_id,
                                 .epoch = slot->epoch,
                                 .state = state,
                                 .error = slot->error,
                                 .connector = connector,
-                                .sessions = session_record(slot),
+                                .sessions = session_record(slot, &record),
                                 .sessions_lost = sessions_lost,
                                 .brokers = brokers.data,
                                 .has_feed = has_feed(slot) || slot->claim == RUN_CLAIM_READY,

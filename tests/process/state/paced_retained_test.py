@@ -1,10 +1,12 @@
 """Tests tables and rules on a broker that pauses after its first retained messages, as EMQX does."""
 import contextlib
 import json
+import time
 
 import pytest
 
 from tests.harness.broker_emulator import Emulator, Rules
+from tests.harness.e2e import move
 from tests.harness.process import wait_until
 from tests.process.state.sharing_test import lose_sessions, running
 from tests.process.state.tables_test import loads
