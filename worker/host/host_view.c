@@ -332,7 +332,7 @@ static void export_state(const struct pipeline_slot *slot)
 {
     const struct slot_metrics *m = &slot->metrics;
     const struct pipeline *pipeline = slot->runner->pipeline;
-    uint64_t bytes = 0;
+    uint64_t bytes = pipeline_runtime_bytes(pipeline);
     for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) bytes += pipeline_operator(pipeline, i).bytes;
     metric_set(m->state_bytes, (double)bytes);
     metric_set(m->state_budget, (double)pipeline_budget_bytes(pipeline));

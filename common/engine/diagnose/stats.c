@@ -124,7 +124,18 @@ uint64_t pipeline_memory_bytes(const struct pipeline *p)
     return p->budget.used_bytes;
 }
 
+void pipeline_set_runtime_bytes(struct pipeline *p, uint64_t bytes)
+{
+    p->budget.used_bytes += bytes - pipeline_runtime_bytes(p);
+    atomic_store_explicit(&p->runtime_bytes, bytes, memory_order_relaxed);
+}
+
 /* ---- Functions for any thread ---- */
+uint64_t pipeline_runtime_bytes(const struct pipeline *p)
+{
+    return atomic_load_explicit(&p->runtime_bytes, memory_order_relaxed);
+}
+
 uint64_t pipeline_budget_bytes(const struct pipeline *p)
 {
     return p->budget.limit_bytes;

@@ -5,6 +5,7 @@
 #include "worker/connectors/api/record.h"
 
 #define LOAD_PAUSE_MS_MAX 16000u /* A broker may pause for 15 s between retained messages. The rest is a margin. */
+#define LOAD_BATCH_MESSAGES_MIN 100u /* A broker is assumed to send this many retained messages without a pause. */
 
 struct loader { /* The first member of each implementation's struct. */
     /* Ends the load, unless it has already ended. on_done receives `reason`, which may be NULL. */

@@ -22,6 +22,8 @@
 #define SUBSCRIBE_DELAY_MAX_MS 2000u /* See client_retained. */
 #define REASON_NOT_SHARED 0x9e
 #define REASON_FAILURE 0x80
+/* An unused topic. In MQTT 3.1.1, only a SUBACK reveals whether the broker supports QoS 2. */
+#define QOS_2_FILTER "$perun/qos-2"
 
 /* ---- Writing requests ---- */
 

@@ -394,6 +394,15 @@ static bool was_received(const struct channel *channel, struct text topic)
     return is_requested && is_covered(seen->complete, topic);
 }
 
+/* A resumed session has delivered the stored messages of its filters, unless it has been interrupted. */
+bool retained_is_coming(const struct channel *channel, struct text topic)
+{
+    const struct seen_topics *seen = &channel->data->seen[SEEN_MESSAGES];
+    bool is_requested = seen->phase == SEEN_RECEIVING ||
+                        (seen->phase == SEEN_OPEN && channel->data->retained.cause != SUBSCRIBE_RESUMED_SESSION);
+    return is_requested && !is_covered(seen->complete, topic) && !topic_set_has(&seen->topics, topic);
+}
+
 bool retained_is_outdated(const struct channel *channel, const struct connection_message *message)
 {
     struct seen_topics *seen = &channel->data->seen[SEEN_MESSAGES];

@@ -39,5 +39,7 @@ void retained_start(struct runner *runner, bool is_first);
 void retained_stop(struct runner *runner, uv_close_cb on_closed); /* Cancels the fetch and closes its timer. */
 /* Call before a channel subscribes on a new connection, or after an edit of its filters. */
 void retained_on_subscribe(const struct channel *channel, enum subscribe_cause cause);
+/* True if the channel's own subscription may still deliver the topic's stored message. */
+bool retained_is_coming(const struct channel *channel, struct text topic);
 /* True if the channel must skip this retained message of its own subscription. */
 bool retained_is_outdated(const struct channel *channel, const struct connection_message *message);
