@@ -8,7 +8,7 @@
  * has. A line consists of:
  * - "-" if the record is retired. A later version has run, and may already have deleted these sessions.
  * - The session layout (common/catalog/session_layout.h).
- * - While a direct pipeline loads retained messages, its load mark (worker/runtime/sessions/load_mark.h) as "!" and
+ * - While a direct pipeline loads retained messages, its load mark (worker/runtime/sessions/load_mark.c) as "!" and
  *   16 hexadecimal digits. It counts as a part of the layout, whose readers ignore it.
  * - The description, a JSON object (worker/runtime/sessions/session_record.c). It identifies the record, and is the
  *   same on all workers.
@@ -34,7 +34,7 @@ void session_list_append(struct text_builder *list, struct session_record record
 bool session_list_contains(const char *list, const char *line);
 bool session_list_has_retired(const char *list);
 uint64_t session_list_load_mark(const char *list); /* Returns the mark of the first record, or 0. */
-/* Returns the record `line` with the mark, in `scratch`. Returns `line` if the mark is 0 or exceeds the size limit. */
+/* Returns the record `line` with the mark, in `scratch`. Returns `line` if the mark is 0 or does not fit. */
 const char *session_record_with_load_mark(const char *line, uint64_t mark, struct text_builder *scratch);
 
 /* ---- Changing a list. The functions replace *list, which is allocated. ---- */

@@ -257,7 +257,7 @@ static struct runner *slot_take_next(struct pipeline_slot *slot, struct slot_met
     slot_metrics_create(host->metrics, metrics, runner);
     runner->tail = slot->tail;
     runner_set_brokers(runner, slot->brokers);
-    runner_inherit_load(runner, slot->load_mark, false);
+    runner_inherit_load(runner, slot->load_mark);
     host_load_field_history(host, runner);
     runner->handoff.is_paused = runner->status.is_paused = slot->is_group_paused;
     runner->handoff.cleared_before = slot->origin.cleared_before;

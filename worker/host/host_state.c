@@ -51,8 +51,7 @@ static const char *session_record(const struct pipeline_slot *slot, struct text_
     if (slot->next != NULL && slot->record == RECORD_REPORTED) return slot->next->sessions;
     if (!has_current_runner(slot)) return NULL;
     uint64_t mark = 0;
-    for (uint32_t i = 0; i < slot->runner->channels_count; i++)
-        mark |= slot->runner->channels[i]->shared.loading_filters;
+    for (uint32_t i = 0; i < slot->runner->channels_count; i++) mark |= slot->runner->channels[i]->shared.load_mark;
     return session_record_with_load_mark(slot->runner->sessions, mark, scratch);
 }
 static bool has_retired_sessions(const struct runner *runner)

@@ -25,7 +25,7 @@ enum report_kind {
     REPORT_TRACED_DELIVERY, /* `text` is a traced output and the response of its sink, as JSON. */
     REPORT_HAS_STATE, /* The operators have state for the first time. */
     REPORT_VOLATILE_INPUTS, /* The runner would lose inputs while it is disconnected. Sent once. */
-    REPORT_LOAD_MARK, /* channel_shared.loading_filters has changed. */
+    REPORT_LOAD_MARK, /* channel_shared.load_mark has changed. */
     REPORT_ALARMS_REMOVED, /* The outputs of runner_remove_alarms and all earlier ones are delivered. */
     REPORT_STANDBY_IN_SYNC, /* The standby with epoch `number` is in sync. */
     /* The standby with epoch `number` was lost. Outputs are deferred until it is removed. */

@@ -30,7 +30,7 @@ struct channel_shared { /* Any thread. */
     _Atomic uint64_t reconnects;
     _Atomic uint64_t takeovers;
     _Atomic uint64_t sessions_lost; /* Sessions that the broker lost while the channel was disconnected. */
-    _Atomic uint64_t loading_filters; /* The load mark of the session record. See sessions/load_mark.h. */
+    _Atomic uint64_t load_mark; /* The filters that may still lack retained messages. See sessions/load_mark.c. */
     _Atomic uint32_t announced_traits; /* Of the latest connection that became ready. */
 };
 
@@ -249,9 +249,8 @@ uint64_t runner_sessions_lost(const struct runner *runner);
 /* Makes `next` inherit the broker sessions of `before`. It will unsubscribe from obsolete filters, and drain and delete
  * obsolete sessions. Lost sessions in excess of `sessions_reported` are carried over. Call before `next` opens. */
 void runner_inherit(struct runner *next, const struct runner *before, uint64_t sessions_reported);
-/* Makes a direct pipeline request the retained messages of the filters in the load mark `marked` again. With
- * `has_unconfirmed_filters`, this includes the filters that its sessions are not known to have. Call before it opens. */
-void runner_inherit_load(struct runner *runner, uint64_t marked, bool has_unconfirmed_filters);
+/* Makes a direct pipeline request the retained messages of the filters in a load mark again. Call before it opens. */
+void runner_inherit_load(struct runner *runner, uint64_t mark);
 /* Releases a reference. Call before the runner opens or after REPORT_CLOSED. Accepts NULL. */
 void runner_free(struct runner *runner);
 /* Returns a carrier's filter at `index` if it replaces narrower ones of `running`, and otherwise NULL. */

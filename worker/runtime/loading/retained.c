@@ -31,6 +31,7 @@
 #include "worker/runtime/runner.h"
 #include "worker/runtime/runner_data.h"
 #include "worker/runtime/sessions/channel.h"
+#include "worker/runtime/sessions/load_mark.h"
 
 #define POLL_MS 20u
 #define IDLE_POLL_MS 250u
@@ -285,7 +286,7 @@ static void close_own(const struct channel *channel)
     char *filters = requesting_filters(&channel->data->session);
     bool has_changed = seen->phase != SEEN_CLOSED || !text_equal(text_of(seen->complete), text_of(filters));
     own_retained_free(&channel->data->retained);
-    load_mark_close(channel);
+    load_mark_set(channel, false);
     seen_free(seen);
     seen->complete = filters;
     if (!has_changed) return;
@@ -301,7 +302,6 @@ static void on_own_timer(uv_timer_t *timer)
         struct channel_data *data = runner->channels[i]->data;
         if (data->seen[SEEN_MESSAGES].phase == SEEN_CLOSED) continue;
         if (data->phase == CHANNEL_READY) data->retained.silent_ms += OWN_POLL_MS;
-        if (data->phase == CHANNEL_READY) load_mark_settle(runner->channels[i]);
         if (data->retained.silent_ms > LOAD_PAUSE_MS_MAX)
             close_own(runner->channels[i]);
         else
@@ -344,15 +344,13 @@ void retained_on_subscribe(const struct channel *channel, enum subscribe_cause c
     struct seen_topics *seen = &channel->data->seen[SEEN_MESSAGES];
     struct own_retained *own = &channel->data->retained, next = {.cause = cause};
     if (runner->is_carrier || channel->is_retired || session->filters_count == 0 || !channel_may_pause(channel)) return;
-    bool is_interrupted = cause == SUBSCRIBE_RESUMED_SESSION && (load_mark_resume(channel) || seen->phase == SEEN_RECEIVING);
-    uint64_t pending = 0;
+    bool is_interrupted =
+        cause == SUBSCRIBE_RESUMED_SESSION && (load_mark_resume(channel) || seen->phase == SEEN_RECEIVING);
     bool is_continued = cause != SUBSCRIBE_NEW_SESSION && seen->phase != SEEN_CLOSED;
     bool has_new = cause != SUBSCRIBE_RESUMED_SESSION;
     if (cause != SUBSCRIBE_NEW_SESSION) append_complete(&complete, session, seen);
     for (struct connection_filter *at = session->filters; at < session->filters + session->filters_count; at++) {
-        bool is_incomplete = !at->skips_stored && !is_covered(complete.data, text_of(at->filter));
-        at->repeats_stored = is_interrupted && is_incomplete;
-        if (is_incomplete && !at->has_read_stored) pending |= load_mark_bit(at);
+        at->repeats_stored = is_interrupted && !at->skips_stored && !is_covered(complete.data, text_of(at->filter));
         has_new |= !at->was_subscribed || !at->is_in_session;
     }
     if (is_continued) {
@@ -370,9 +368,8 @@ void retained_on_subscribe(const struct channel *channel, enum subscribe_cause c
         mem_replace(&seen->complete, complete.data);
         seen_log(channel, SEEN_MESSAGES);
     }
-    if (seen->phase != SEEN_CLOSED) load_mark_open(channel, pending);
     replication_flush(runner->replication);
-    (void)uv_timer_start(&runner->data->retained.timer, on_own_timer, LOAD_MARK_SETTLE_MS, 0);
+    (void)uv_timer_start(&runner->data->retained.timer, on_own_timer, OWN_POLL_MS, 0);
 }
 
 /* A live message has the retain flag only if its filter skips the stored messages. */
@@ -410,7 +407,7 @@ bool retained_is_outdated(const struct channel *channel, const struct connection
     if (seen->phase == SEEN_CLOSED || !was_sent_on_subscription(channel, message)) return false;
     bool is_first = message->may_be_queued || topic_set_add(&own->topics, message->topic);
     if (is_first) own->silent_ms = 0;
-    if (is_first) load_mark_count(channel);
+    if (is_first && ++own->messages_count == LOAD_MARK_MESSAGES) load_mark_set(channel, true);
     if (seen->phase == SEEN_OPEN) {
         seen->phase = SEEN_RECEIVING;
         seen_log(channel, SEEN_MESSAGES);

@@ -23,6 +23,7 @@ enum subscribe_cause { SUBSCRIBE_NEW_SESSION, SUBSCRIBE_RESUMED_SESSION, SUBSCRI
 struct own_retained { /* The retained messages that a channel's own subscription delivers. */
     enum subscribe_cause cause;
     struct topic_set topics; /* The topics of those that have arrived since the subscription. */
+    uint32_t messages_count;
     uint32_t silent_ms;
     bool may_repeat; /* The broker may still send the retained messages of a filter that this subscription replaces. */
     /* The seen topics are hashes, so those that an edit stops reading cannot be removed. `narrowed_to` lists the
