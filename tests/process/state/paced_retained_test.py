@@ -1,7 +1,7 @@
 """Tests tables and rules on a broker that pauses after its first retained messages, as EMQX does."""
 import contextlib
 import json
-import time
+import re
 
 import pytest
 
@@ -17,7 +17,8 @@ TABLE = (
     LIMITS + 'stream Over = Level.from(paced, topic: "level").lookup(Limits, tank)'
     '.to(mq, topic: "out/table", qos: 2, payload: Limits.high ?? "null")'
 )
-DIRECT = LIMITS + 'stream Copy = Limits.to(mq, topic: "out/a", qos: 1, payload: [tank, high])'
+STATELESS = LIMITS + 'stream Copy = Limits.to(mq, topic: "out/a", qos: 1, payload: [tank, high])'
+DIRECT = STATELESS.replace(".to(mq", ".to(paced")  # A sink on another connection requires a feed.
 OTHER_FILTER = '\nstream Other = E.from(paced, topic: "other")'
 
 
@@ -29,10 +30,10 @@ def counter(name):
 
 
 @contextlib.contextmanager
-def paced_site(folder, **connector):
-    with running(folder) as site, Emulator(site.cluster.broker.port, Rules(retained_batch=BATCH)) as proxy:
+def paced_site(folder, rows=ROWS, batch=BATCH, **connector):
+    with running(folder) as site, Emulator(site.cluster.broker.port, Rules(retained_batch=batch)) as proxy:
         site.cluster.add_mqtt_connector("paced", port=proxy.port, **connector)
-        for tank in range(ROWS):
+        for tank in range(rows):
             site.client.publish(f"limit/{tank}", json.dumps({"tank": tank, "high": 1}), 0, True)
         send(site, "sync", {})
         yield site, proxy
@@ -98,13 +99,16 @@ def test_a_shared_feed_gets_the_rest_once_and_keeps_newer_values(tmp_path, how, 
         ("none", "paho", counter("a")),
         ("restart", "native", counter("a")),
         ("edit", "native", counter("a")),
+        ("edit", "native", STATELESS),
         ("edit", "native", DIRECT),
     ],
-    ids=["paho", "restart", "edit", "direct edit"],
+    ids=["paho", "restart", "edit", "stateless edit", "direct edit"],
 )
 def test_a_single_rule_gets_the_rest_once_and_keeps_newer_values(tmp_path, how, client, rule):
     with paced_site(tmp_path, client=client) as (site, proxy):
-        site.deploy(a=rule)
+        site.cluster.deploy("g", {"a": rule})
+        if rule != DIRECT:
+            site.cluster.wait_standbys("g")
         wait_until(lambda: len(site.results["a"]) == BATCH, what="the first batch")
         updated = min(set(range(ROWS)) - {tank for tank, _ in site.results["a"]})
         send(site, f"limit/{updated}", {"tank": updated, "high": 2})
@@ -132,6 +136,66 @@ def test_a_single_rule_counts_the_first_batch_once_after_a_failover_with_mqtt_3(
         site.fail_over("a")
         proxy.send_retained()
         expect_once(site, "a", [[tank, 1] for tank in range(ROWS)])
+
+
+def load_marks(site):
+    """Returns the load mark of each session record in the Raft log. It is empty if the record has none."""
+    log = b"".join(path.read_bytes() for path in sorted(site.cluster.coordinators[0].data_dir.glob("raft/log-*")))
+    return re.findall(rb'[0-9a-f]{32}(![0-9a-f]{16})?\{\\"connectors', log)
+
+
+def relocate(site, how):
+    """Makes the other worker run the direct pipeline "a"."""
+    owner = site.cluster.worker(site.placement("a")["worker_id"])
+    (other,) = (worker.id for worker in site.cluster.workers if worker is not owner)
+    if how == "move":
+        move(site.cluster, "g/a", other)
+        return
+    site.cluster.wait_workers_ready()
+    owner.kill()
+    wait_until(lambda: site.cluster.placements()["g/a"] == (other, "Running"), what="a takeover")
+    owner.start()
+
+
+def expect_end(site):
+    send(site, "limit/end", {"tank": -1, "high": 0})
+    wait_until(lambda: [-1, 0] in site.results["a"], what="the last result")
+
+
+@pytest.mark.parametrize(
+    "how, connector",
+    [("crash", {}), ("move", {}), ("crash", {"version": "3.1.1"}), ("crash", {"client": "paho"})],
+    ids=["crash", "move", "mqtt 3", "paho"],
+)
+def test_the_successors_of_a_direct_pipeline_repeat_only_the_unfinished_filter(tmp_path, how, connector):
+    button = 'stream Press = E.from(paced, topic: "button").to(paced, topic: "out/b", qos: 1, payload: n)\n'
+    with paced_site(tmp_path, rows=300, batch=101, **connector) as (site, proxy):
+        send(site, "button", {"n": 1}, retain=True)
+        site.cluster.deploy("g", {"a": button})
+        site.expect("b", [1])
+        relocate(site, how)  # The next worker has no information about the earlier load.
+        site.add("a", button + DIRECT)
+        wait_until(lambda: any(load_marks(site)), what="the load mark")
+        relocate(site, how)
+        relocate(site, how)
+        proxy.send_retained()
+        wait_until(lambda: len({tank for tank, _ in site.results["a"]}) == 300, what="the remaining messages")
+        expect_end(site)
+        assert site.results["b"] == [1]
+
+
+@pytest.mark.parametrize("rows", [99, 100])
+def test_the_successor_of_a_direct_pipeline_repeats_no_small_or_finished_load(tmp_path, rows):
+    """Takes 17 s with 100 messages, because the load waits 16 s for further ones."""
+    with paced_site(tmp_path, rows=rows, batch=0) as (site, _):
+        site.cluster.deploy("g", {"a": DIRECT})
+        wait_until(lambda: len(site.results["a"]) == rows, what="the retained messages")
+        if rows == 100:
+            wait_until(lambda: any(load_marks(site)), what="the load mark")
+            wait_until(lambda: not load_marks(site)[-1], 60, "the end of the load", every=0.5)
+        relocate(site, "crash")
+        expect_end(site)
+        assert len(site.results["a"]) == rows + 1
 
 
 def test_a_brief_outage_resets_the_failures_of_a_load(tmp_path):

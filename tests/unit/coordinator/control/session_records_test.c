@@ -105,6 +105,24 @@ TEST(full_list_keeps_its_first_record_and_reports_the_eviction)
     world_free(&w);
 }
 
+TEST(latest_running_report_sets_the_load_mark)
+{
+    OWNED(text_builder) marked = {0};
+    struct world w;
+    start(&w);
+    uint64_t mark = UINT64_C(1) << 60 | 1;
+    report(&w, &p(&w)->current, RUN_RUNNING, "0a{a}", false);
+    report(&w, &p(&w)->current, RUN_RUNNING, session_record_with_load_mark("0a{a}", mark, &marked), false);
+    put(&w, "b", "w1");
+    report(&w, &p(&w)->current, RUN_STARTING, "0b{b}", false);
+    CHECK_STR(p(&w)->sessions, "0a!1000000000000001{a}\n0b{b}\n");
+    CHECK(session_list_load_mark(p(&w)->sessions) == mark);
+    CHECK(world_survives_snapshot(&w));
+    report(&w, &p(&w)->current, RUN_RUNNING, "0b{b}", false);
+    CHECK(session_list_load_mark(p(&w)->sessions) == 0);
+    world_free(&w);
+}
+
 TEST(masking_keeps_what_identifies_a_session)
 {
     OWNED(text_builder) masked = {0};
