@@ -110,7 +110,10 @@ def test_a_refresh_deletes_only_rows_that_lost_their_retained_message(plant, cli
         devices.publish(f"limit/{tank}", None, retain=True)
     for worker in cluster.workers:
         worker.start()
-    wait_until(lambda: any(" deleted=2" in line for line in loads(cluster)), 60, "the refresh")
+    if client == "paho":
+        wait_until(lambda: any(" deleted=2" in line for line in loads(cluster)), 60, "the refresh")
+    else:  # The comparison after the connect can delete the rows before the refresh does.
+        wait_until(lambda: devices.look_up(1, 2) == [None, None], 60, "the deletion")
     devices.publish("level/last", {"tank": 9})
     wait_until(lambda: [9, None] in devices.outputs, 60, "any repeated outputs")
     devices.outputs = []

@@ -1,5 +1,6 @@
-/* During an exchange, an old filter causes one QoS 0 copy of each of its messages. If the message was published with
- * QoS 0, the copy of the new filter looks the same and is next to it, so only the first of the two is discarded. */
+/* During an exchange, each old filter causes one QoS 0 copy of its messages. If a message was published with QoS 0, the
+ * copy of the new filter looks the same and is next to them. In a run of equal copies, one is therefore kept after as
+ * many as old filters match. */
 #include "worker/connectors/mqtt/replaced_filters.h"
 
 #include "common/base/fold_hash.h"
@@ -29,25 +30,27 @@ void replaced_filters_on_unsuback(struct replaced_filters *replaced, uint64_t po
     }
 }
 
-static bool is_replaced(const struct replaced_filters *replaced, struct text topic, uint64_t position)
+static uint32_t count_copies(const struct replaced_filters *replaced, struct text topic, uint64_t position)
 {
+    uint32_t count = 0;
     for (uint32_t i = 0; i < replaced->count; i++) {
-        const struct replaced_filter *old = &replaced->items[i];
-        if (old->after < position && position <= old->until && topic_matches(text_of(old->filter), topic)) return true;
-    }
-    return false;
+ const struct replaced_filter *old = &replaced->items[i];
+ count += old->after < position && position <= old->until && topic_matches(text_of(old->filter), topic);
+}
+    return count;
 }
 
 bool replaced_filters_inspect(struct replaced_filters *replaced, const struct mqtt_publish *publish, uint64_t position)
 {
     if (publish->qos > 0 || publish->subscriptions_count > 1) return false; /* Several identifiers mean one copy. */
     if (publish->subscription == MQTT_SUBSCRIPTION_TEST) return true;
-    if (!is_replaced(replaced, publish->topic, position)) return false;
     struct text payload = text_slice((const char *)publish->payload.data, publish->payload.length);
     uint64_t hash = fold_hash(payload, 0, fold_hash(publish->topic, 0, 0));
-    if (hash == replaced->discarded_hash && position == replaced->discarded_position + 1) return false;
+    if (hash != replaced->discarded_hash || position != replaced->discarded_position + 1) replaced->discarded_count = 0;
+    if (replaced->discarded_count >= count_copies(replaced, publish->topic, position)) return false;
     replaced->discarded_hash = hash;
     replaced->discarded_position = position;
+    replaced->discarded_count++;
     return true;
 }
 

@@ -13,6 +13,7 @@ struct replaced_filters { /* A zeroed struct is empty. */
     } * items;
     uint32_t count;
     uint64_t discarded_hash, discarded_position; /* The last message that was discarded. */
+    uint32_t discarded_count; /* The length of the run of equal copies that it ends. */
 };
 
 /* Adds an old filter, in the order of the UNSUBSCRIBE packets. `position` is that of the last inspected message. */

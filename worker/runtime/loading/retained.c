@@ -195,7 +195,7 @@ static bool step_fetch(struct runner *runner)
     uint64_t now_ms = uv_now(&runner->thread->loop);
     /* A message that the broker has queued for the carrier may be the same as a fetched one. */
     bool is_lagging =
-        channel_peer(runner_source(runner)) == NULL || (runner->feed->runner->data->health.lag_samples & 1);
+        channel_peer(runner_source(runner)) == NULL || (runner->feed->runner->data->health.lag_samples & 1) || recovery_is_busy(runner_source(runner->feed->runner));
     if (retained->batch.length == 0 || (is_lagging && !retained->is_first_batch))
         retained->log_at_ms = now_ms + LIVE_COPY_MS;
     if (retained->is_first_batch) {
@@ -407,7 +407,7 @@ bool retained_is_outdated(const struct channel *channel, const struct connection
     if (seen->phase == SEEN_CLOSED || !was_sent_on_subscription(channel, message)) return false;
     bool is_first = message->may_be_queued || topic_set_add(&own->topics, message->topic);
     if (is_first) own->silent_ms = 0;
-    if (is_first && ++own->messages_count == LOAD_MARK_MESSAGES) load_mark_set(channel, true);
+    if (is_first && ++own->messages_count == LOAD_BATCH_MESSAGES_MIN) load_mark_set(channel, true);
     if (seen->phase == SEEN_OPEN) {
         seen->phase = SEEN_RECEIVING;
         seen_log(channel, SEEN_MESSAGES);

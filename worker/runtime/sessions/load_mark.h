@@ -3,7 +3,6 @@
 
 #include "worker/runtime/runner.h"
 
-#define LOAD_MARK_MESSAGES 100u /* A broker is assumed to send this many retained messages without a pause. */
 
 /* Call before subscribing in a resumed session. Clears is_in_session of the marked filters, so that their retained
  * messages count as missing. Returns true if there are any. */

@@ -25,8 +25,8 @@ TEST(equal_messages_each_keep_one_copy)
     struct exchange e = {0};
     replaced_filters_add(&e.replaced, "in/a", 0);
     replaced_filters_on_suback(&e.replaced, 0);
-    CHECK(receive(&e, "in/a", 6) == 3);
-    CHECK(receive(&e, "in/b", 3) == 3);
+    CHECK_INT(receive(&e, "in/a", 6), 3);
+    CHECK_INT(receive(&e, "in/b", 3), 3);
     replaced_filters_free(&e.replaced);
 }
 
@@ -36,8 +36,19 @@ TEST(responses_overtake_the_buffered_messages)
     replaced_filters_add(&e.replaced, "in/a", 0);
     replaced_filters_on_suback(&e.replaced, 2);
     replaced_filters_on_unsuback(&e.replaced, 6);
-    CHECK(receive(&e, "in/a", 2) == 2);
-    CHECK(receive(&e, "in/a", 4) == 2);
-    CHECK(receive(&e, "in/a", 2) == 2);
+    CHECK_INT(receive(&e, "in/a", 2), 2);
+    CHECK_INT(receive(&e, "in/a", 4), 2);
+    CHECK_INT(receive(&e, "in/a", 2), 2);
+    replaced_filters_free(&e.replaced);
+}
+
+TEST(each_old_filter_causes_a_copy)
+{
+    struct exchange e = {0};
+    replaced_filters_add(&e.replaced, "in/a", 0);
+    replaced_filters_add(&e.replaced, "in/+", 0);
+    replaced_filters_on_suback(&e.replaced, 0);
+    CHECK_INT(receive(&e, "in/a", 6), 2);
+    CHECK_INT(receive(&e, "in/b", 6), 3);
     replaced_filters_free(&e.replaced);
 }
