@@ -1839,7 +1839,7 @@ schemas:
       group, pipeline: The affected replica. Null for the condition of a connector or a file.
       file: The path of a key file or of a [file of `perun run`](../conditions.md#files-of-perun-run).
       affected: The replicas that the condition of a connector may affect.
-      count: The unacknowledged occurrences, in `unit`. It is 0 for an ongoing condition.
+      count: The unacknowledged occurrences, in `unit`. It is 0 for an ongoing condition, and for the note about QoS 0.
       acknowledgeable: False for an ongoing condition.
       cause: Details of a recent occurrence, such as a topic or a sink's response.
       alert: The name of the alert and its runbook.

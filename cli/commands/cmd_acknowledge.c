@@ -45,8 +45,24 @@ static bool print_cleared(const char *group, const struct json *before, const st
     return has_cleared;
 }
 
+/* Compares two lists of all conditions. Returns true if a condition of a connector was cleared. */
+static bool print_cleared_connectors(const struct json *before, const struct json *after)
+{
+    bool has_cleared = false;
+    for (const struct json *c = json_first(json_get(before, "conditions")); c != NULL; c = json_next(c)) {
+        const char *connector = json_text_or(c, "connector", NULL), *problem = json_text_or(c, "problem", "");
+        bool is_cleared = connector != NULL && json_bool_or(c, "acknowledgeable", false);
+        for (const struct json *a = json_first(json_get(after, "conditions")); is_cleared && a; a = json_next(a))
+            is_cleared = strcmp(json_text_or(a, "connector", ""), connector) != 0 ||
+                         strcmp(json_text_or(a, "problem", ""), problem) != 0;
+        if (is_cleared) printf("connector %s: cleared %s\n", connector, json_text_or(c, "type", ""));
+        has_cleared |= is_cleared;
+    }
+    return has_cleared;
+}
+
 /* `pipeline` is NULL for the whole group. Without a replica number, it selects all replicas. */
-static void print_result(const char *group, const char *pipeline, const struct json *before, const struct json *after)
+static bool print_result(const char *group, const char *pipeline, const struct json *before, const struct json *after)
 {
     bool has_cleared = false;
     for (const struct json *p = json_first(json_get(after, "placements")); p != NULL; p = json_next(p)) {
@@ -56,27 +72,32 @@ static void print_result(const char *group, const char *pipeline, const struct j
         has_cleared |= print_cleared(group, find_item(json_get(before, "placements"), "pipeline_name", name), p);
         print_health(group, p);
     }
-    if (!has_cleared) puts("nothing to clear");
+    return has_cleared;
 }
 
 static int acknowledge(struct client *client, char *const *arguments)
 {
     const struct acknowledge_options *options = container_of(client->options, struct acknowledge_options, client);
     OWNED(text_builder) path = {0};
-    OWNED(client_response) before = {0}, response = {0};
+    OWNED(client_response) before = {0}, response = {0}, all_before = {0}, all_after = {0};
     text_append_cstr(&path, "/pipeline-groups/");
     client_append_segment(&path, arguments[0]);
     int exit_code = client_call_checked(client, HTTP_GET, text_builder_cstr(&path), NULL, &before);
+    if (exit_code == EXIT_OK) exit_code = client_call_checked(client, HTTP_GET, "/conditions", NULL, &all_before);
     if (exit_code != EXIT_OK) return exit_code;
     text_append_cstr(&path, "/acknowledge");
     append_parameter(&path, "pipeline", arguments[1]);
     append_parameter(&path, "type", options->type);
     exit_code = client_call_checked(client, HTTP_POST, text_builder_cstr(&path), NULL, &response);
     if (exit_code != EXIT_OK) return exit_code;
-    if (client_is_json_output(client))
+    if (client_is_json_output(client)) {
         client_print_body(&response);
-    else
-        print_result(arguments[0], arguments[1], before.json, response.json);
+        return EXIT_OK;
+    }
+    bool has_cleared = client_call_checked(client, HTTP_GET, "/conditions", NULL, &all_after) == EXIT_OK &&
+                       print_cleared_connectors(all_before.json, all_after.json);
+    has_cleared |= print_result(arguments[0], arguments[1], before.json, response.json);
+    if (!has_cleared) puts("nothing to clear");
     return EXIT_OK;
 }
 

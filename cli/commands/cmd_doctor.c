@@ -26,7 +26,9 @@ static void print_condition(const struct finding *finding)
     const struct json *c = finding->condition, *owner = doctor_owner_of(finding);
     bool is_one = finding->subjects.count <= 1;
     printf("   since  %s", json_text_or(c, "since", ""));
-    if (json_bool_or(c, "acknowledgeable", false))
+    if (json_bool_or(c, "acknowledgeable", false) && json_text_or(c, "unit", NULL) == NULL)
+        printf("\n   clear  perun acknowledge %s --type %s", json_text_or(owner, "group", ""), finding->text.name);
+    else if (json_bool_or(c, "acknowledgeable", false))
         printf(", %llu %s%s\n   clear  perun acknowledge %s%s%s", (unsigned long long)finding->count,
                json_text_or(c, "unit", ""), finding->count == 1 ? "" : "s", json_text_or(owner, "group", ""),
                is_one ? "/" : "", is_one ? json_text_or(owner, "pipeline", "") : "");

@@ -121,12 +121,14 @@ struct command *listings_conditions(const struct control *control, const struct 
     for (uint32_t i = 0; i < heartbeat->conditions_count; i++) {
         const struct condition_report *report = &heartbeat->conditions[i];
         if (!health_report_is_due(control, worker, report, command->at_ms)) continue;
+        /* A pipeline inherits the acknowledgement, which then outlives the pipeline that received it. */
+        bool is_acknowledged = health_is_acknowledged(control, condition_find(report->type), report->cause);
         due->conditions.items[due->conditions.count++] = (struct command_condition){
             .pipeline_id = command_text(command, text_of(report->pipeline_id)),
             .type = condition_find(report->type),
             .epoch = report->epoch,
             .seq = report->seq,
-            .count = report->count,
+            .count = is_acknowledged ? 0 : report->count,
             .drops_first = report->drops.first,
             .drops_latest = report->drops.latest,
             .is_active = report->is_active,

@@ -41,6 +41,34 @@ bool health_is_newer(const struct condition_record *record, uint64_t epoch, uint
     return record == NULL || epoch > record->epoch || (epoch == record->epoch && seq > record->seq);
 }
 
+/* The note about QoS 0 stays acknowledged without any state of its own. An acknowledgement resets the count of a
+ * record, and the leader commits no further report for such a record. Older workers report no connector. */
+static bool is_acknowledged_note(const struct condition_record *record)
+{
+    return record != NULL && record->type == CONDITION_INPUTS_AT_MOST_ONCE && record->is_active && record->count == 0 &&
+           text_starts_with(text_of(record->cause), "connector ");
+}
+
+/* Returns the address in the cause "connector NAME: ADDRESS, topic TOPIC". */
+static struct text broker_of_note(const char *cause)
+{
+    struct text name, address, rest;
+    (void)text_cut(text_of(cause), ':', &name, &rest);
+    (void)text_cut(rest, ',', &address, &rest);
+    return address;
+}
+
+bool health_is_acknowledged(const struct control *c, enum condition_type type, const char *cause)
+{
+    if (type != CONDITION_INPUTS_AT_MOST_ONCE) return false;
+    MAP_EACH (entry, &c->instances) {
+        const struct condition_record *record = health_record(entry->value, type);
+        if (is_acknowledged_note(record) && text_equal(broker_of_note(record->cause), broker_of_note(cause)))
+            return true;
+    }
+    return false;
+}
+
 bool health_report_is_due(const struct control *c, const struct worker *worker, const struct condition_report *report,
                           uint64_t wall_ms)
 {
@@ -51,10 +79,10 @@ bool health_report_is_due(const struct control *c, const struct worker *worker, 
                         instance_was_assigned_to(instance, worker);
     if (!is_past_loss && instance_seq(instance, worker, report->epoch) == NULL) return false;
     const struct condition_record *record = health_record(instance, type);
-    if (!health_is_newer(record, report->epoch, report->seq)) return false;
+    if (!health_is_newer(record, report->epoch, report->seq) || is_acknowledged_note(record)) return false;
     return record == NULL || is_past_loss || record->epoch != report->epoch ||
            health_is_present(record, report->epoch, wall_ms) != report->is_active ||
-           wall_ms / UPDATE_MS != record->reported_ms / UPDATE_MS;
+           (type != CONDITION_INPUTS_AT_MOST_ONCE && wall_ms / UPDATE_MS != record->reported_ms / UPDATE_MS);
 }
 
 bool health_selects(const struct instance *instance, const char *name)
@@ -76,19 +104,28 @@ static const struct condition_record *broker_record(const struct instance *insta
     const struct instance *owners[] = {instance_host(instance), instance};
     for (size_t i = 0; !instance_is_carrier(instance) && i < ARRAY_COUNT(owners); i++) {
         const struct condition_record *record = health_record(owners[i], type);
-        if (record != NULL && record->cause != NULL && health_is_present(record, running_epoch(owners[i]), wall_ms))
+        if (record != NULL && text_starts_with(text_of(record->cause), "connector ") &&
+            health_is_present(record, running_epoch(owners[i]), wall_ms))
             return record;
     }
     return NULL;
 }
 
-static const enum condition_type broker_types[] = {CONDITION_BROKER_DROPS, CONDITION_LOSS_UNDETECTABLE};
+static const enum condition_type broker_types[] = {CONDITION_BROKER_DROPS, CONDITION_LOSS_UNDETECTABLE,
+                                                   CONDITION_INPUTS_AT_MOST_ONCE};
+
+static bool is_same_condition(const struct connector_condition *known, const struct condition_record *record)
+{
+    if (known->type != record->type) return false;
+    if (record->type != CONDITION_INPUTS_AT_MOST_ONCE) return strcmp(known->condition.cause, record->cause) == 0;
+    return text_equal(broker_of_note(known->condition.cause), broker_of_note(record->cause));
+}
 
 static struct connector_condition *connector_condition_of(struct connector_health *health,
                                                           const struct condition_record *record)
 {
     for (struct connector_condition *known = health->items; known < health->items + health->count; known++)
-        if (known->type == record->type && strcmp(known->condition.cause, record->cause) == 0) return known;
+        if (is_same_condition(known, record)) return known;
     struct text word, name, details;
     (void)text_cut(text_of(record->cause), ':', &name, &details);
     (void)text_cut(name, ' ', &word, &name);
@@ -104,7 +141,8 @@ static void add_to_connector(struct connector_health *health, const struct insta
                              const struct condition_record *record)
 {
     struct connector_condition *shared = connector_condition_of(health, record);
-    if (record->count > shared->condition.count) shared->condition.count = record->count;
+    if (record->type != CONDITION_INPUTS_AT_MOST_ONCE && record->count > shared->condition.count)
+        shared->condition.count = record->count;
     if (record->since_ms < shared->condition.since_ms) shared->condition.since_ms = record->since_ms;
     shared->instances =
         mem_realloc_array((void *)shared->instances, shared->instances_count + 1, sizeof *shared->instances);
@@ -119,6 +157,13 @@ struct connector_health health_of_connectors(const struct control *c, uint64_t w
             const struct condition_record *record = broker_record(entry->value, broker_types[i], wall_ms);
             if (record != NULL) add_to_connector(&health, entry->value, record);
         }
+    uint32_t count = health.count;
+    health.count = 0;
+    for (uint32_t i = 0; i < count; i++)
+        if (health_is_acknowledged(c, health.items[i].type, health.items[i].condition.cause))
+            free((void *)health.items[i].instances);
+        else
+            health.items[health.count++] = health.items[i];
     return health;
 }
 

@@ -45,6 +45,8 @@ enum severity health_severity(enum condition_type type, const struct health_cond
 const char *health_placement_reason(const struct instance *instance);
 /* True if `name` is NULL, or is the name of the instance or of its pipeline. */
 bool health_selects(const struct instance *instance, const char *name);
+/* True for the note about QoS 0 if it was acknowledged for any pipeline on the broker that `cause` names. */
+bool health_is_acknowledged(const struct control *c, enum condition_type type, const char *cause);
 /* Returns true if a worker's report should be committed now. */
 bool health_report_is_due(const struct control *c, const struct worker *worker, const struct condition_report *report,
                           uint64_t wall_ms);

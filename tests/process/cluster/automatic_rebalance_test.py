@@ -22,9 +22,9 @@ def test_qos_0_inputs_and_clean_sessions_pin_a_pipeline_across_restarts():
         wait_until(lambda: sink.count == 2, what="the results")
         sink.close()
         wait_until(
-            lambda: all(
-                "loss_undetectable" in [c["type"] for c in cluster.placements_of(group)["p"]["conditions"]]
-                for group in ("solo", "feed")
+            lambda: any(
+                "QoS 0" in c["problem"] and {p["group"] for p in c["affected"]} == {"solo", "feed"}
+                for c in cluster.api().get("conditions").json["conditions"]
             ),
             what="the health check after the input",
         )

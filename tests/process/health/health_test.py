@@ -372,8 +372,7 @@ def one_machine(rule):
     cluster = rule.own_cluster(workers=1)
     rule.deploy(LOOKUP.replace(TO, ".where(Limits is null).window(9).aggregate(n: count())" + TO))
     rule.publish({"k": 1}, qos=0)
-    rule.expect("inputs_at_most_once")
-    assert "a change at QoS 0 is missed while perun is stopped" in rule.cli("doctor")
+    rule.wait(lambda _: "mq: devices publish at QoS 0" in rule.cli("doctor"), "the note")
     rule.expect("no_input", "stream Limits")  # It takes as long to appear as an empty table.
     rule.assert_never_unhealthy()
     assert cluster.api().get("conditions").json["health"] == "healthy"
@@ -398,14 +397,17 @@ def seconds_as_milliseconds(rule):
 
 @scenario
 def sloppy(rule):
+    rule.own_broker()  # All pipelines of a broker share the note about QoS 0.
     rule.deploy(f"fn depth(n): if n < 1 then 0 else 1 + depth(n - 1)\n{FROM}.where(k > 1 and depth(k) > 0){TO}")
     rule.publish({"k": "hot"}, qos=0)  # Each condition lasts until another input succeeds.
     rule.expect("inputs_mistyped", "stream S, where", 2)  # An unknown operand does not end `and`.
     rule.publish({"k": 100000}, qos=0)
     rule.expect("evaluation_failed", count=1)
-    rule.expect("inputs_at_most_once", "sloppy/in", 2)
+    rule.wait(lambda _: "sloppy/in" in str(rule.connector_conditions("loss_undetectable")), "the note about QoS 0")
     rule.publish({"k": 2})
-    rule.expect_cleared("inputs_mistyped", "evaluation_failed", "inputs_at_most_once")
+    rule.expect_cleared("inputs_mistyped", "evaluation_failed")
+    rule.wait(lambda _: "sloppy/in" not in str(rule.connector_conditions("loss_undetectable")), "the note to clear")
+    rule.cleared.add("inputs_at_most_once")
 
 
 @scenario
@@ -752,6 +754,16 @@ def broker_without_statistics(rule):
 
 
 @scenario
+def mosquitto_without_recent_drops(rule):
+    """Mosquitto's counter expires after a minute, but its version does not. The ACL has that effect at once."""
+    (rule.folder / "acl").write_text("topic readwrite #\ntopic read $SYS/broker/version\n")
+    rule.own_broker(f"acl_file {rule.folder}/acl")
+    rule.deploy(FROM + TO)
+    rule.outlast_delays()
+    assert f"'group': '{rule.name}'" not in str(rule.connector_conditions("loss_undetectable"))
+
+
+@scenario
 def drops_without_a_worker(rule):
     """The second outage must not count the drops of the first one again."""
     (worker,) = rule.own_cluster(workers=1).workers
@@ -1014,6 +1026,32 @@ def rule():
     """A rule on a cluster without workers."""
     with Cluster(coordinators=1, workers=0, coordinator_flags=PATIENT) as cluster, Rule(cluster, "g") as running:
         yield running
+
+
+def test_the_note_about_qos_0_stays_acknowledged_after_failovers():
+    def notes():
+        return [c["cause"] for c in rule.connector_conditions("loss_undetectable") if "QoS 0" in c["problem"]]
+
+    def publish():
+        for each in rule, other:
+            each.publish({}, qos=0)
+
+    with Cluster(coordinators=3, workers=2) as cluster, Rule(cluster, "g") as rule, Rule(cluster, "h") as other:
+        rule.deploy(COUNTS)
+        rule.wait_in_sync()
+        rule.wait(lambda _: notes(), "the note", publish)
+        assert "connector mq: cleared loss_undetectable" in rule.cli("acknowledge", "g")
+        cluster.wait_leader().kill()
+        cluster.wait_leader()
+        previous = rule.primary()
+        previous.kill()
+        rule.wait(lambda p: p["status"] == "Running" and p["worker_id"] != previous.name, "the failover")
+        broker = other.own_broker()
+        other.client = None
+        other.deploy(COUNTS)
+        # The note of a second broker is not acknowledged. It also shows that the worker has reported.
+        rule.wait(lambda _: notes(), "the note of the other broker", publish)
+        assert notes() == [f"connector mq: 127.0.0.1:{broker.port}, topic h/in"]
 
 
 def test_two_refusals_are_critical_for_a_minute(rule):

@@ -241,7 +241,7 @@ def test_failover_needs_broker_permissions_only_for_the_topics_of_the_rule():
         log = "\n".join(cluster.broker.process.lines)
         # The broker logs the filters of each SUBSCRIBE and UNSUBSCRIBE, but not whether it denied them.
         filters = {name for name in re.findall(r"\t(\S+)", log) if not name.startswith("out/")}
-        assert filters - {"perun/unused"} == {"in/0", "$SYS/broker/publish/messages/dropped"}
+        assert filters - {"perun/unused"} == {"in/0", "$SYS/broker/publish/messages/dropped", "$SYS/broker/version"}
         assert "Denied" not in log
         assert [
             line for w in cluster.workers for line in w.process.lines if "$SYS" in line and " info " not in line

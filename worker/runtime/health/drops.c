@@ -12,6 +12,8 @@
 #include "worker/runtime/sessions/channel.h"
 #include "worker/runtime/sessions/circuit_breaker.h"
 
+/* Mosquitto retains its version permanently, but the counter for only a minute after a change. */
+#define VERSION_TOPIC "$SYS/broker/version"
 #define RETRY_MS 2000u
 #define RETRY_UNSUPPORTED_MS 600000u /* The broker ended the watch without ever sending the counter. */
 #define QUEUE_INPUTS 1000u /* The default queue limit of mosquitto. */
@@ -26,8 +28,10 @@ static void on_message(void *self, const struct connection_message *message)
     const struct channel *channel = self;
     struct peer_drops *drops = breaker_drops(&channel->data->breaker);
     uint64_t reading;
-    struct bytes payload = message->payload;
-    if (text_parse_u64(text_slice((const char *)payload.data, payload.length), JSON_INTEGER_MAX, &reading) != 0) return;
+    struct text payload = text_slice((const char *)message->payload.data, message->payload.length);
+    bool is_version = text_is(message->topic, VERSION_TOPIC);
+    if (is_version) drops->is_mosquitto = text_starts_with(payload, "mosquitto ");
+    if (is_version || text_parse_u64(payload, JSON_INTEGER_MAX, &reading) != 0) return;
     if (reading < drops->reading) drops->reading = 0; /* The broker has restarted. */
     if (drops->has_reading)
         drops->total += reading - drops->reading;
@@ -44,8 +48,13 @@ static void on_done(void *self, const char *error)
     struct peer_drops *drops = breaker_drops(&channel->data->breaker);
     (void)error;
     channel->data->health.drops_watch = NULL;
-    if (drops != NULL)
-        drops->watch_at_ms = uv_now(health->timer.loop) + (drops->has_reading ? RETRY_MS : RETRY_UNSUPPORTED_MS);
+    if (drops != NULL) {
+        bool is_supported = drops->has_reading || drops->is_mosquitto;
+        bool is_cancelled = drops->watch_at_ms == 0;
+        drops->watch_at_ms =
+            uv_now(health->timer.loop) + (is_supported || !drops->omits_version ? RETRY_MS : RETRY_UNSUPPORTED_MS);
+        drops->omits_version |= !is_supported && !is_cancelled;
+    }
     if (--health->drops_watches == 0 && health->on_closed != NULL)
         uv_close((uv_handle_t *)&health->timer, health->on_closed);
 }
@@ -60,10 +69,10 @@ void drops_watch(struct channel *channel)
     /* Lookup tables go first, in case the broker limits the number of connections. */
     if (data->phase != CHANNEL_READY || data->load.phase > LOAD_TRAILING || data->load.error != NULL) return;
     OWNED(text_builder) why = {0};
-    struct text topic = text_of(channel->class->source->drops_topic);
+    struct text topics[] = {text_of(channel->class->source->drops_topic), TEXT(VERSION_TOPIC)};
     struct load_request request = {.connection = data->connection,
-                                   .filters = &topic,
-                                   .filters_count = 1,
+                                   .filters = topics,
+                                   .filters_count = drops->omits_version ? 1 : 2,
                                    .live_ms = UINT32_MAX,
                                    .on_message = on_message,
                                    .on_done = on_done,
@@ -131,7 +140,7 @@ static void report_reading(const struct channel *channel, uint64_t reading)
 static void check_detection(const struct channel *channel, const struct peer_drops *drops)
 {
     const char *topic = channel->class->source->drops_topic;
-    if (topic == NULL || channel->is_retired || (drops != NULL && drops->has_reading)) return;
+    if (topic == NULL || channel->is_retired || (drops != NULL && (drops->has_reading || drops->is_mosquitto))) return;
     if (channel->runner->thread->watches_drops)
         condition_observe(channel->runner, CONDITION_LOSS_UNDETECTABLE, NULL,
                           "connector %s: %s has not arrived; this is harmless on Mosquitto, which publishes it when "

@@ -73,4 +73,5 @@ void health_stop(struct runner *runner, uv_close_cb on_closed);
 const char *channel_sink_error(const struct channel *channel, const char **fix);
 void channel_health_free(struct channel_health *health);
 void health_on_problem(void *self, const struct connection_problem *problem); /* See connection_events.on_problem. */
-void health_on_volatile_input(struct channel *channel, struct text topic);
+/* `source` has the connection. In a shared feed, it is the channel of the carrier. */
+void health_on_volatile_input(struct channel *channel, const struct channel *source, struct text topic);

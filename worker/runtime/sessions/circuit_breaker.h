@@ -56,6 +56,8 @@ struct peer_drops { /* The messages that the broker has dropped. See drops.c. */
     uint64_t total; /* Since the first reading. */
     uint64_t reading;
     bool has_reading;
+    bool is_mosquitto; /* The watch has received the version of a Mosquitto, so its statistics are readable. */
+    bool omits_version; /* A watch has failed without a reading. The broker may permit only the counter. */
     bool began_with_change; /* The first reading was not a retained message. */
     uint64_t watch_at_ms; /* Loop time from which a member may start a watch. UINT64_MAX during a watch. */
 };
