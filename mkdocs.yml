@@ -31,6 +31,7 @@ nav:
   - How-to guides:
       - how-to/postgresql-grafana.md
       - how-to/jetstream.md
+      - how-to/devices.md
       - how-to/home-assistant.md
       - how-to/sparkplug.md
       - how-to/lorawan.md

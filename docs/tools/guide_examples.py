@@ -1,14 +1,15 @@
 """Copies the files in examples/ into the code blocks of the guides.
 
 A mention of `examples/NAME` before a period or a closing parenthesis selects the example for the blocks that follow it.
-A guide must show the rule, and may omit the other files.
+`examples/NAME/FILE.vpl` selects one rule of a larger example. A guide must show the rule, and may omit the other
+files.
 """
 import pathlib
 import re
 import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-MARKER = re.compile(r"(?<=`examples/)([\w-]+)(?=`[.)])")
+MARKER = re.compile(r"(?<=`examples/)([\w-]+(?:/[\w-]+\.vpl)?)(?=`[.)])")
 FILES = {"vpl": "rule.vpl", "csv": "*.csv", "yaml": "connector.yaml", "events": "rule.evt", "output": "rule.out"}
 
 
@@ -21,14 +22,16 @@ def wrap_output(text):
 
 
 def with_files(text, name):
+    folder, _, rule = name.removesuffix(".vpl").partition("/")
+    rule = rule or "rule"
     for kind, pattern in FILES.items():
         block = re.search(rf"^```{kind}\n(.*?)^```$", text, re.M | re.S)
-        path = next((ROOT / "examples" / name).glob(pattern), None)
+        path = next((ROOT / "examples" / folder).glob(pattern.replace("rule", rule)), None)
         if block and path and (kind != "yaml" or block[1].startswith("connectors:")):
             content = wrap_output(path.read_text()) if kind == "output" else path.read_text()
             text = text[: block.start(1)] + content + text[block.end(1) :]
         elif kind == "vpl":
-            sys.exit(f"examples/{name}/rule.vpl:1: the file is missing, or the guide has no `vpl` block for it")
+            sys.exit(f"examples/{folder}/{rule}.vpl:1: the file is missing, or the guide has no `vpl` block for it")
     return text
 
 

@@ -426,7 +426,7 @@ def check_document(perun, directory, name, ignored):
             continue
         kinds = [kind for kind, _ in blocks[:3]]
         if kinds != ["vpl", "events", "output"]:
-            if blocks[0][1] not in [path.read_text(encoding="utf-8") for path in ROOT.glob("examples/*/rule.vpl")]:
+            if blocks[0][1] not in [path.read_text(encoding="utf-8") for path in ROOT.glob("examples/*/*.vpl")]:
                 return 0, ["%s: example %d must be in examples/, or have an events and an output block" % (name, count)]
             del blocks[: 2 if kinds[1:2] == ["events"] else 1]  # The golden tests run this rule.
             continue

@@ -18,6 +18,7 @@ def test_all_examples_deploy_without_warnings_and_command_a_device(single, tmp_p
     shutil.rmtree(folder / "postgres-grafana")  # postgres_test.py deploys it with a database.
     shutil.rmtree(folder / "recompute")  # recompute_test.py deploys it with a database.
     shutil.rmtree(folder / "water-utility")  # water_utility_test.py deploys it with its simulator.
+    shutil.rmtree(folder / "devices")  # devices_test.py deploys it with simulated devices.
     result = perun(single, "apply", str(folder))
     groups = sorted(f"group {rule.parent.name}: created, running" for rule in folder.glob("*/rule.vpl"))
     assert (result.returncode, result.stderr) == (0, "")
