@@ -237,6 +237,12 @@ def test_doctor_has_one_note_whose_acknowledgement_is_permanent(tmp_path):
             add_rule("second")
             await_health_check("second")
             assert "QoS 0" not in building.perun("doctor") and notes() == []
+            other = tmp_path / "other_group.vpl"
+            other.write_text('stream Other = E.from(plant, topic: "zigbee2mqtt/+").to(plant, topic: "copy")')
+            building.perun("apply", other)
+            note = "different groups read the same topics"
+            assert note in building.perun("doctor", "-o", "wide") and note not in building.perun("doctor")
+            building.perun("delete", "group", "other_group")
         for rule in building.folder.glob("*.vpl"):
             rule.write_text(rule.read_text().replace("count()", "count() + 1"))
         building.broker.restart()
