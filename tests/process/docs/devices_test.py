@@ -251,3 +251,20 @@ def test_doctor_has_one_note_whose_acknowledgement_is_permanent(tmp_path):
                 building.perun("delete", "pipeline", f"site/{name}")
             await_health_check("second")
             assert notes() == []
+
+
+def test_unchanged_retained_state_is_no_missing_input_after_a_restart(tmp_path):
+    def silent():
+        found = building.site.api.get("conditions").json["conditions"]
+        return [c["pipeline"] for c in found if c["type"] == "no_input"]
+
+    with contextlib.ExitStack() as stack:
+        building = Building(tmp_path, stack)
+        with building.site:
+            wait_until(lambda: building.devices["fan"].power == "ON", 60, "the command")
+            time.sleep(MINUTE_S)
+        (building.folder / "typo.vpl").write_text('stream S = E.from(plant, topic: "tele/+/LTW").to(chat)')
+        with building.site:
+            wait_until(silent, 60, "the note about the wrong topic")
+            time.sleep(3)  # The pipelines start at slightly different times.
+            assert silent() == ["typo"]

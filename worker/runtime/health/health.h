@@ -46,6 +46,7 @@ struct health {
     struct pipeline_time_progress time;
     struct silence_watch silence;
     uint64_t *operators_mistyped; /* Indexed like pipeline_operator. NULL until a value is mistyped. */
+    uint64_t retained_sources; /* One bit per position of pipeline_next_unused_source. See health_on_retained_topic. */
     uint64_t future_events;
     uint64_t skipped, skipped_reported; /* Inputs of this runner. See skips.h. */
     uint64_t fields_digest; /* As of the last REPORT_FIELD_HISTORY. */
@@ -75,3 +76,6 @@ void channel_health_free(struct channel_health *health);
 void health_on_problem(void *self, const struct connection_problem *problem); /* See connection_events.on_problem. */
 /* `source` has the connection. In a shared feed, it is the channel of the carrier. */
 void health_on_volatile_input(struct channel *channel, const struct channel *source, struct text topic);
+/* Call for each retained message that is fetched after a connect. A state can stay unchanged for months, so the sources
+ * that match the topic are not reported as `no_input`. `channel` has the connection. */
+void health_on_retained_topic(const struct channel *channel, struct text topic);
