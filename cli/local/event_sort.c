@@ -229,8 +229,8 @@ static void take_event(struct run *run, struct recorded_event *out)
                                    .line = record.line,
                                    .offset_ms = record.offset_ms,
                                    .time_ms = record.has_time ? record.key : EVENT_NO_TIME};
-    out->metadata =
-        (struct metadata){{out->payload.data + out->payload.length, record.headers_bytes}, record.is_retained, false};
+    out->metadata = (struct metadata){.headers = {out->payload.data + out->payload.length, record.headers_bytes},
+                                      .is_retained = record.is_retained};
 }
 
 /* A batch ends when a run needs a refill, because the events point into the buffers of the runs. */

@@ -140,7 +140,9 @@ static void apply_to_connection(struct history_replay *replay, const struct hist
     }
     uint32_t route = replay->routes[subscription];
     bool is_correction = record->detail == HISTORY_CORRECTION;
-    struct metadata metadata = {record->headers, record->detail == HISTORY_RETAINED || is_correction, is_correction};
+    struct metadata metadata = {.headers = record->headers,
+                                .is_retained = record->detail == HISTORY_RETAINED || is_correction,
+                                .is_correction = is_correction};
     metadata.is_retained |=
         record->detail == HISTORY_RETAINED_FOR_TABLES && replay->subscriptions[subscription].is_table_only;
     if (!metadata_is_empty(&metadata)) pipeline_set_metadata(replay->pipeline, &metadata);
@@ -199,12 +201,7 @@ int history_replay_apply(struct history_replay *replay, const struct history_rec
     case HISTORY_END:
     case HISTORY_CLOCK: pipeline_advance(replay->pipeline, replay->now_ms); break;
     case HISTORY_RESTART: restart(replay, record); break;
-    case HISTORY_OUTAGE:
-        if (record->detail == PIPELINE_STATE_RESET)
-            pipeline_note_reset(replay->pipeline, (struct bytes){0}, record->number);
-        else
-            pipeline_note_outage(replay->pipeline, record->detail, record->number, record->time_ms);
-        break;
+    case HISTORY_OUTAGE: pipeline_note_outage(replay->pipeline, record->detail, record->number, record->time_ms); break;
     case HISTORY_CLOCK_STEP:
         pipeline_step_clock(replay->pipeline, record->number, record->time_ms);
         replay->now_ms = record->time_ms;

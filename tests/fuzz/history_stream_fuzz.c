@@ -34,7 +34,8 @@ static bool on_record(void *self, const struct history_record *record)
     history_record_write(&encoded, record);
     INVARIANT(bytes_cut(&reader->expected, encoded.length, &original));
     INVARIANT(memcmp(original.data, encoded.data, encoded.length) == 0);
-    if (record->time_ms > end_ms || (record->kind == HISTORY_CLOCK_STEP && record->number > end_ms)) return false;
+    bool has_own_time = record->kind == HISTORY_CLOCK_STEP || record->kind == HISTORY_OUTAGE;
+    if (record->time_ms > end_ms || (has_own_time && record->number > end_ms)) return false;
     return history_replay_apply(&reader->replay, record) == 0;
 }
 

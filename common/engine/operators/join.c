@@ -248,9 +248,10 @@ static bool join_on_event(struct pipeline *p, struct stage *stage, const struct 
         stage->is_incomplete |= expires_ms >= stage->now_ms && gap_follows(&p->gap, expires_ms - join->length_ms);
     }
     bool had_advisory = p->current.has_advisory;
-    if (UNLIKELY(had_advisory)) stage->advisory.until_ms = clock_shifted(stage->now_ms, 1);
+    if (UNLIKELY(had_advisory)) advisory_take_event(stage);
     /* A stored partner may have an advisory mark. */
-    p->current.has_advisory |= stage->advisory.until_ms != 0 && stage->now_ms - join->length_ms < stage->advisory.until_ms;
+    p->current.has_advisory |=
+        stage->advisory.until_ms != 0 && stage->now_ms - join->length_ms < stage->advisory.until_ms;
     if (is_complete) select_key(p, stage, cell);
     if (is_complete && ((const struct join *)stage->context)->has_rows)
         (void)emit_combinations(p, stage, cell, 0);

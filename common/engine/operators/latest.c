@@ -32,9 +32,13 @@ struct latest_head {
     int64_t window_end_ms; /* For an id whose values are early results, the end of their window. Otherwise 0. */
     uint64_t row; /* For an id, the index of its row. For a total, 1 + the index of the first free row, or 0. */
 };
+enum latest_flag {
+    LATEST_USED = 1,
+    LATEST_ADVISORY = 2, /* The row's values have an advisory mark. */
+    LATEST_ADVISORY_BELOW = 4, /* A row in the subtree below it has one. */
+};
 struct latest_link { /* Follows the values and the aggregate record of a row. */
-    uint16_t is_used;
-    uint8_t has_advisory, has_advisory_below; /* The advisory mark of the values, and of any row in the subtree. */
+    uint32_t flags; /* A set of enum latest_flag. */
     uint32_t next_free; /* 1 + the index of the next free row, or 0. */
 };
 
@@ -83,6 +87,11 @@ static struct latest_head *head_of(const struct stage *stage, struct cell *cell)
     return cell_bytes(&stage->store, cell);
 }
 
+static bool has_advisory(const struct latest_link *link)
+{
+    return (link->flags & (LATEST_ADVISORY | LATEST_ADVISORY_BELOW)) != 0;
+}
+
 static struct latest_link *link_of(const struct stage *stage, const struct cell *total, uint32_t row)
 {
     const struct latest *l = stage->context;
@@ -112,8 +121,8 @@ static void compute_record(struct pipeline *p, struct stage *stage, struct cell 
     struct retained *record = record_of(stage, total, row);
     aggregates_clear(l->aggregates, &stage->store.pool, record);
     struct latest_link *link = link_of(stage, total, row);
-    link->has_advisory_below = link->has_advisory;
-    if (link->is_used) {
+    link->flags &= ~(uint32_t)LATEST_ADVISORY_BELOW;
+    if (link->flags & LATEST_USED) {
         for (uint32_t i = 0; i < l->program->arguments_count; i++)
             l->values[i] = retained_get(&cell_row(&stage->store, total, row)[i], &p->vm.work);
         aggregates_add(l->aggregates, &stage->store.pool, record, &p->vm.work, l->values);
@@ -121,7 +130,7 @@ static void compute_record(struct pipeline *p, struct stage *stage, struct cell 
     for (uint64_t child = 2 * (uint64_t)row + 1; child <= 2 * (uint64_t)row + 2 && child < total->rows_count; child++) {
         aggregates_merge(l->aggregates, &stage->store.pool, record, &p->vm.work,
                          record_of(stage, total, (uint32_t)child));
-        link->has_advisory_below |= link_of(stage, total, (uint32_t)child)->has_advisory_below;
+        if (has_advisory(link_of(stage, total, (uint32_t)child))) link->flags |= LATEST_ADVISORY_BELOW;
     }
 }
 
@@ -136,7 +145,7 @@ static uint32_t take_row(struct stage *stage, struct cell *total)
     uint32_t row = head->row > 0 ? (uint32_t)head->row - 1 : total->rows_count;
     if (head->row == 0) (void)cell_push(&stage->store, total);
     head->row = link_of(stage, total, row)->next_free;
-    *link_of(stage, total, row) = (struct latest_link){.is_used = true};
+    *link_of(stage, total, row) = (struct latest_link){.flags = LATEST_USED};
     return row;
 }
 
@@ -180,7 +189,7 @@ static void emit_total(struct pipeline *p, struct stage *stage, struct cell *tot
     int64_t start_ms = p->vm.now_ms - clock_earlier(stage->op->window->keep, LIMIT_LATEST_MARK_MS);
     stage->is_incomplete |= gap_follows(&p->gap, start_ms);
     bool had_advisory = p->current.has_advisory;
-    p->current.has_advisory = (total->rows_count > 0 && link_of(stage, total, 0)->has_advisory_below != 0) ||
+    p->current.has_advisory = (total->rows_count > 0 && has_advisory(link_of(stage, total, 0))) ||
                               (UNLIKELY(stage->advisory.until_ms != 0) && advisory_follows(p, stage, start_ms));
     if (build_result(p, stage, total, &result)) {
         if (UNLIKELY(p->vm.work.is_interrupted)) (void)stage_mark_event(p, stage, partition_of(stage, total));
@@ -275,7 +284,7 @@ static bool latest_on_event(struct pipeline *p, struct stage *stage, const struc
     stage_set_due(p, stage, id, due_ms);
     cell_set_due(&stage->store, total, STORE_NEVER);
     store_values(p, stage, cell_row(&stage->store, total, (uint32_t)next.row));
-    link_of(stage, total, (uint32_t)next.row)->has_advisory = p->current.has_advisory;
+    link_of(stage, total, (uint32_t)next.row)->flags = LATEST_USED | (p->current.has_advisory ? LATEST_ADVISORY : 0);
     update_path(p, stage, total, (uint32_t)next.row);
     emit_total(p, stage, total);
     return false;

@@ -11,7 +11,7 @@ enum retained_event {
     RETAINED_EVENT_TEXT,
     RETAINED_EVENT_TYPE,
     RETAINED_EVENT_TIME,
-    /* The topic. If the message has metadata that the program reads, a NUL, the retain flag and the headers follow. */
+    /* The topic. If the event has flags or headers that the program needs, a NUL, the flags and the headers follow. */
     RETAINED_EVENT_TOPIC,
     /* Specifies how to reconstruct the event. If an operator created the event, this is a bool that is true for a join
      * or sequence result (event.has_parts). If the event came from an input message:
@@ -37,6 +37,7 @@ bool retained_event_reduce(struct pipeline *p, struct stage *stage, struct retai
 bool retained_event_reduce_part(struct pipeline *p, struct stage *stage, struct retained *part);
 /* Returns true if values that were read from a snapshot are a valid event or are empty. */
 bool retained_event_is_valid(struct pipeline *p, const struct retained *values);
+bool retained_event_is_silent(const struct retained *values); /* Like stream_is_silent(), for a stored event. */
 typedef void (*retained_event_fn)(struct pipeline *p, struct stage *stage, struct key key, const struct event *event);
 /* Passes the stored event to `deliver`, with its original timestamp, topic, metadata and inherited key. */
 void retained_event_deliver(struct pipeline *p, struct stage *stage, struct key key, const struct retained *values,

@@ -146,7 +146,7 @@ void rule_metrics_update(struct pipeline *p, const struct program_operator *op, 
     struct rule_metric *metric = &p->metrics[op->metric];
     bool is_gauge = p->program->metrics[op->metric].is_gauge;
     double sample = 1;
-    if (p->input.rows_only != TABLES_NONE) return;
+    if (p->input.rows_only != TABLES_NONE || (!is_gauge && stream_is_correcting(p))) return;
     if (op->code.count > 0 && !to_sample(&p->vm.work, stage_read(p, event, &op->code, op->path), is_gauge, &sample))
         return;
     if (render_labels(p, op, event) && record_labeled(metric, text_builder_cstr(&p->output.payload), is_gauge, sample))

@@ -505,22 +505,21 @@ static int compare_age(const void *a, const void *b)
     const struct cell *const *x = a, *const *y = b;
     return (*x)->created_tick < (*y)->created_tick ? -1 : 1;
 }
+enum { CELL_HAS_ADVISORY = 65536 }; /* Added to cell_header.key_extra_length, whose own value has 16 bits. */
 struct cell_header { /* The serialized form of struct cell. */
     uint64_t created_tick;
     int64_t incomplete_until_ms, due_ms;
-    uint32_t key_length;
-    uint16_t key_extra_length, has_advisory;
-    uint32_t rows_count, renewals_left;
+    uint32_t key_length, key_extra_length, rows_count, renewals_left;
 };
 static void write_cell(const struct store *store, const struct cell *cell, struct bytes_buffer *out)
 {
     struct cell_header header = {.created_tick = cell->created_tick,
                                  .incomplete_until_ms = cell->incomplete_until_ms,
                                  .renewals_left = cell->renewals_left,
-                                 .has_advisory = cell->has_advisory,
                                  .due_ms = cell->due_ms,
                                  .key_length = cell->key_length,
-                                 .key_extra_length = cell->key_extra_length,
+                                 .key_extra_length =
+                                     cell->key_extra_length + (cell->has_advisory ? CELL_HAS_ADVISORY : 0u),
                                  .rows_count = cell->rows_count};
     bytes_buffer_append(out, &header, sizeof header);
     bytes_buffer_append(out, cell_key(store, cell).data, cell->key_length + cell->key_extra_length);
@@ -576,9 +575,10 @@ static bool read_cell(struct store *store, struct bytes *in, uint64_t tick_offse
 {
     struct cell_header header;
     struct bytes name;
-    if (!bytes_take(in, &header, sizeof header) ||
-        !bytes_cut(in, (size_t)header.key_length + header.key_extra_length, &name))
-        return false;
+    if (!bytes_take(in, &header, sizeof header)) return false;
+    bool has_advisory = (header.key_extra_length & CELL_HAS_ADVISORY) != 0;
+    header.key_extra_length &= ~(uint32_t)CELL_HAS_ADVISORY;
+    if (!bytes_cut(in, (size_t)header.key_length + header.key_extra_length, &name)) return false;
     if (header.key_extra_length > (header.key_length == 0 ? 0 : UINT16_MAX)) return false;
     if (header.rows_count > 0 && store->row_bytes == 0) return false;
     struct key key = {
@@ -593,7 +593,7 @@ static bool read_cell(struct store *store, struct bytes *in, uint64_t tick_offse
     cell->created_tick = tick_offset + header.created_tick;
     cell->incomplete_until_ms = header.incomplete_until_ms;
     cell->renewals_left = header.renewals_left;
-    cell->has_advisory = header.has_advisory != 0;
+    cell->has_advisory = has_advisory;
     if (header.due_ms != STORE_NEVER) cell_set_due(store, cell, header.due_ms);
     if (!read_converted(store, source, false, cell->head, cell_bytes(store, cell), in)) return false;
     for (uint32_t i = 0; i < header.rows_count; i++) {

@@ -18,14 +18,28 @@ bool advisory_follows(const struct pipeline *p, const struct stage *stage, int64
 }
 
 /* ---- Setting marks ---- */
-/* Records that the stage lacks inputs of the last `length_ms` before the wall-clock time `now_ms`. */
-static void mark_stage(struct pipeline *p, struct stage *stage, int64_t now_ms, int64_t length_ms)
+void advisory_take_event(struct stage *stage)
+{
+    stage->advisory.until_ms = clock_later(stage->advisory.until_ms, clock_shifted(stage->now_ms, 1));
+}
+
+void advisory_mark_cell(const struct pipeline *p, const struct stage *stage, struct cell *cell)
+{
+    const struct program_window *window = stage->op->window;
+    if (window->slide > 0 || window->kind == PROGRAM_WINDOW_ALL) return; /* Their marks would never end. */
+    cell->has_advisory |= p->current.has_advisory || (window->kind == PROGRAM_WINDOW_SESSION &&
+                                                      advisory_follows(p, stage, stage->now_ms - window->length));
+}
+
+/* Records that the stage lacks inputs of the last `length_ms` before the wall-clock time `now_ms`. `is_open` is set
+ * if the event times of those inputs are unknown. */
+static void mark_stage(struct pipeline *p, struct stage *stage, int64_t now_ms, int64_t length_ms, bool is_open)
 {
     if (stage->op->kind != OPERATOR_WINDOW) return;
     /* Event time need not follow the wall clock. The next event alone is no bound, because the broker can queue it. */
     if (p->event_time != NULL) now_ms = clock_shifted(p->event_time->newest_ms, length_ms + 1);
-    stage->advisory = (struct advisory){clock_later(stage->advisory.until_ms, now_ms), p->event_time != NULL};
-    p->advisories.has_open = p->event_time != NULL;
+    stage->advisory.until_ms = clock_later(stage->advisory.until_ms, clock_later(now_ms, 1)); /* 0 means no mark. */
+    if (is_open && p->event_time != NULL) stage->advisory.is_open = p->advisories.has_open = true;
     enum program_window_kind kind = stage->op->window->kind;
     if (kind != PROGRAM_WINDOW_SESSION && kind != PROGRAM_WINDOW_WHILE) return;
     for (uint32_t i = 0; i < stage->store.cells_used; i++) {
@@ -38,15 +52,17 @@ static void mark_stage(struct pipeline *p, struct stage *stage, int64_t now_ms, 
 static void mark_all(struct pipeline *p, int64_t now_ms, int64_t length_ms)
 {
     for (uint32_t i = 0; i < p->stages.stateful_count; i++)
-        if (p->stages.stateful[i]->class == &window_class) mark_stage(p, p->stages.stateful[i], now_ms, length_ms);
+        if (p->stages.stateful[i]->class == &window_class)
+            mark_stage(p, p->stages.stateful[i], now_ms, length_ms, true);
 }
 
 void pipeline_note_outage(struct pipeline *p, enum pipeline_outage outage, uint64_t time_ms, uint64_t now_ms)
 {
-    int64_t *outage_ms = &p->advisories.outage_ms, until_ms = (int64_t)now_ms;
+    int64_t *outage_ms = &p->advisories.outage_ms,
+            until_ms = (int64_t)(outage == PIPELINE_OUTAGE_BEGINS ? now_ms : time_ms);
     if (outage == PIPELINE_OUTAGE_BEGINS && *outage_ms == 0) *outage_ms = (int64_t)time_ms;
     if (outage == PIPELINE_INPUTS_LOST)
-        mark_all(p, (int64_t)time_ms, 0);
+        mark_all(p, until_ms, 0);
     else if (is_long_outage(p, until_ms))
         mark_all(p, until_ms, until_ms - *outage_ms);
     if (outage == PIPELINE_OUTAGE_ENDS) *outage_ms = 0;
@@ -58,26 +74,17 @@ bool pipeline_is_in_outage(const struct pipeline *p)
 }
 
 /* ---- Resets ---- */
-void pipeline_list_resets(const struct pipeline *p, const struct pipeline *before, struct bytes_buffer *out)
+void pipeline_take_resets(struct pipeline *p, struct bytes_buffer *out)
 {
-    OWNED(arena) arena = {0};
-    const struct state_manifest *old = &before->program->manifest, *new = &p->program->manifest;
-    const struct state_change *changes = state_manifest_compare(old, new, &arena);
-    bool *is_kept = arena_zalloc(&arena, new->count + 1), has_loss = false;
-    for (uint32_t i = 0; i < old->count; i++)
-        if (changes[i].successor != NULL) is_kept[changes[i].successor->index] = changes[i].effect == STATE_KEPT;
-    for (uint32_t i = 0; i < before->stages.stateful_count; i++) {
-        const struct stage *stage = before->stages.stateful[i];
-        has_loss |= changes[stage->op->identity->index].effect != STATE_KEPT && !store_is_empty(&stage->store);
+    for (struct stage **at = p->stages.stateful; at < p->stages.stateful + p->stages.stateful_count; at++) {
+        if ((*at)->is_reset) bytes_buffer_append(out, &(*at)->op->identity->index, sizeof(uint32_t));
+        (*at)->is_reset = false;
     }
-    for (uint32_t i = 0; has_loss && i < new->count; i++)
-        if (!is_kept[i] && !new->operators[i]->is_rebuilt) bytes_buffer_append(out, &i, sizeof i);
-    if (has_loss && out->length == 0) bytes_buffer_append(out, &(uint32_t){PROGRAM_NONE}, sizeof(uint32_t));
 }
 
 static bool is_listed(struct bytes resets, const struct state_identity *identity)
 {
-    for (uint32_t index; identity != NULL && bytes_take(&resets, &index, sizeof index);)
+    for (uint32_t index; bytes_take(&resets, &index, sizeof index);)
         if (index == identity->index) return true;
     return false;
 }
@@ -85,7 +92,9 @@ static bool is_listed(struct bytes resets, const struct state_identity *identity
 static void mark_from(struct pipeline *p, uint32_t index, uint32_t first, int64_t now_ms, bool *is_visited)
 {
     const struct program_stream *stream = &p->program->streams[index];
-    for (uint32_t i = first; i < stream->operators_count; i++) mark_stage(p, &p->stages.by_stream[index][i], now_ms, 0);
+    bool has_no_clock = p->event_time != NULL && p->event_time->newest_ms == WATERMARK_NONE;
+    for (uint32_t i = first; i < stream->operators_count; i++)
+        mark_stage(p, &p->stages.by_stream[index][i], now_ms, 0, has_no_clock);
     if (is_visited[index]) return;
     is_visited[index] = true;
     for (const struct program_consumer *c = stream->consumers; c < stream->consumers + stream->consumers_count; c++)
@@ -97,7 +106,7 @@ void pipeline_note_reset(struct pipeline *p, struct bytes resets, uint64_t now_m
     bool *is_visited = mem_zalloc_array(p->program->streams_count + 1, sizeof *is_visited);
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
         const struct stage *stage = p->stages.stateful[i];
-        if (resets.length == 0 || is_listed(resets, stage->op->identity))
+        if (is_listed(resets, stage->op->identity))
             mark_from(p, stage->stream, stage->index, (int64_t)now_ms, is_visited);
     }
     free(is_visited);
@@ -110,7 +119,7 @@ void advisory_close(struct pipeline *p, int64_t time_ms)
     p->advisories.has_open = false;
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
         struct advisory *advisory = &p->stages.stateful[i]->advisory;
-        if (advisory->is_open) *advisory = (struct advisory){clock_later(advisory->until_ms, time_ms), false};
+        if (advisory->is_open) *advisory = (struct advisory){.until_ms = clock_later(advisory->until_ms, time_ms)};
     }
 }
 

@@ -9,6 +9,7 @@
 #include "common/base/bytes.h"
 #include "common/base/err.h"
 
+struct cell;
 struct pipeline;
 struct stage;
 
@@ -24,6 +25,10 @@ struct advisories {
 
 /* True if the stage may have missed an input at or after `time_ms`. */
 bool advisory_follows(const struct pipeline *p, const struct stage *stage, int64_t time_ms);
+void advisory_take_event(struct stage *stage); /* Extends the stage's mark to the current event, which is marked. */
+/* Call when a window without time bounds adds the current event to the cell. Marks the cell if that event is marked, or
+ * if the cell is a session that may have begun with a missing event. */
+void advisory_mark_cell(const struct pipeline *p, const struct stage *stage, struct cell *cell);
 /* Ends the open marks at the time of an event that is newer than all earlier ones. */
 void advisory_close(struct pipeline *p, int64_t time_ms);
 void advisory_step_clock(struct pipeline *p, int64_t by_ms); /* Adapts the marks to a step of the wall clock. */

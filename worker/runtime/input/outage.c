@@ -78,8 +78,8 @@ static bool submit(struct feed *feed, enum pipeline_outage outage, uint64_t now_
     return true;
 }
 
-/* A later input with QoS 0 can still show that the outage has lost inputs. A new rule depends on that, and so does one
- * whose state was saved without `volatile_ms`. */
+/* A later input that the broker would not queue can still show that the outage has lost inputs. A new rule depends on
+ * that, and so does one whose state was saved without `volatile_ms`. */
 static void note_unmarked(struct feed *feed, uint64_t now_ms)
 {
     if (feed->outage.since_ms == 0 || now_ms <= feed->outage.since_ms + LIMIT_UNMARKED_OUTAGE_MS) return;
@@ -95,7 +95,8 @@ static bool update(struct runner *runner)
     struct feed *feed = runner->feed;
     if (!runner->has_feed || runner->is_member || !timekeeping_accepts_changes(runner)) return false;
     uint64_t now_ms = timekeeping_peek(runner);
-    bool has_logged = feed->outage.since_ms != 0 && !feed->outage.is_logged && submit(feed, PIPELINE_OUTAGE_BEGINS, now_ms);
+    bool has_logged =
+        feed->outage.since_ms != 0 && !feed->outage.is_logged && submit(feed, PIPELINE_OUTAGE_BEGINS, now_ms);
     has_logged |= submit(feed, PIPELINE_INPUTS_LOST, now_ms);
     feed->outage.is_logged = true;
     feed->outage.is_session_lost = false;
@@ -120,6 +121,7 @@ static void begin(struct runner *runner, uint64_t since_ms)
 void outage_on_start(struct runner *runner)
 {
     int64_t last_ms = 0;
+    outage_on_converted(runner); /* A pipeline can also get its state from a savepoint of another program. */
     for (uint32_t i = 0; i < runner->channels_count; i++) runner->channels[i]->data->outage.is_stopped = false;
     EACH_READER (member, runner->feed)
         if (member->runner != NULL) last_ms = clock_later(last_ms, pipeline_wall_ms(member->runner->pipeline));
@@ -146,10 +148,12 @@ void outage_on_connected(struct channel *channel, bool is_session_lost)
 void outage_on_ended(struct channel *channel, enum connection_end end)
 {
     struct channel_data *data = channel->data;
-    uint64_t alive_ms = data->received_wall_ms > data->outage.connected_ms ? data->received_wall_ms : data->outage.connected_ms;
+    uint64_t alive_ms =
+        data->received_wall_ms > data->outage.connected_ms ? data->received_wall_ms : data->outage.connected_ms;
     if (data->outage.connected_ms == 0) return;
     data->outage.connected_ms = 0;
-    begin(channel->runner, end == CONNECTION_LOST || end == CONNECTION_GONE ? alive_ms : timekeeping_peek(channel->runner));
+    begin(channel->runner,
+          end == CONNECTION_LOST || end == CONNECTION_GONE ? alive_ms : timekeeping_peek(channel->runner));
 }
 
 void outage_check(struct runner *runner)
@@ -164,15 +168,17 @@ static void log_at_cursor(struct runner *runner, enum pipeline_outage outage, st
     struct input_record record = {.kind = INPUT_OUTAGE,
                                   .subscription = (uint16_t)outage,
                                   .position.offset = now_ms,
-.number = now_ms,
+                                  .number = now_ms,
                                   .payload = payload};
     runner_log(runner, record);
     outage_apply(runner, &record);
 }
 
-void outage_on_reset(struct runner *runner, struct bytes resets)
+void outage_on_converted(struct runner *runner)
 {
-    log_at_cursor(runner, PIPELINE_STATE_RESET, resets);
+    OWNED(bytes_buffer) resets = {0};
+    pipeline_take_resets(runner->pipeline, &resets);
+    if (resets.length > 0) log_at_cursor(runner, PIPELINE_STATE_RESET, bytes_buffer_view(&resets));
 }
 
 void outage_on_discard(struct runner *runner)

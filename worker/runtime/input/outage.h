@@ -22,8 +22,8 @@ struct feed_outage { /* Only a primary uses this struct. */
     bool is_session_lost; /* The engines have not received the loss yet. */
 };
 
-/* Call for each logged message, on the primary and in every copy. Only a message with QoS 0 has no packet id. A fetch
- * always uses QoS 0, so a recovered message does not show the QoS of its device. */
+/* Call for each logged message, on the primary and in every copy. Only an at-most-once message has no position. A
+ * recovered message has none either, whatever guarantee its device uses. */
 static inline void outage_note_input(struct channel_outage *outage, const struct input_record *record)
 {
     if (record->position.offset == 0 && !record->is_recovered) outage->volatile_ms = record->number;
@@ -38,8 +38,8 @@ void outage_on_connected(struct channel *channel, bool is_session_lost);
 void outage_on_ended(struct channel *channel, enum connection_end end);
 /* Logs what the engines could not receive earlier. Call it periodically for a feed's own runner. */
 void outage_check(struct runner *runner);
-/* Marks the totals of one pipeline at its cursor. `resets` is the argument of pipeline_note_reset. */
-void outage_on_reset(struct runner *runner, struct bytes resets);
+/* Marks the totals that depend on state which the pipeline's program could not take over, if there is any. */
+void outage_on_converted(struct runner *runner);
 void outage_on_discard(struct runner *runner); /* Call when a pipeline has crossed a gap in the input queue. */
 
 bool outage_concerns(const struct input_record *record, uint32_t member); /* For an INPUT_OUTAGE. */

@@ -233,7 +233,12 @@ static void put(const struct history_reader *r, struct history_record record)
 {
     bool is_injected = record.kind == HISTORY_EVENT || record.kind == HISTORY_ALARM_REMOVED;
     if (r->query.is_only_injected && !is_injected) return;
+    if (record.kind == HISTORY_OUTAGE && record.number >= r->query.until_ms) return;
     if (record.time_ms < r->query.since_ms) {
+        /* Only an outage that lasts into the period marks its totals. */
+        if (record.kind == HISTORY_OUTAGE && record.detail == PIPELINE_INPUTS_LOST) return;
+        if (record.kind == HISTORY_OUTAGE && record.detail == PIPELINE_OUTAGE_ENDS) record.number = 0;
+        if (record.kind == HISTORY_OUTAGE && record.detail == PIPELINE_OUTAGE_BEGINS) record.time_ms = record.number;
         if (is_injected || record.kind == HISTORY_CLOCK || record.kind == HISTORY_CLOCK_STEP) return;
         if (record.kind == HISTORY_RESTART) record = (struct history_record){HISTORY_RESTART, .time_ms = r->begin_ms};
         if (record.kind == HISTORY_MESSAGE) {
@@ -277,7 +282,8 @@ static void put_message(const struct history_reader *r, const struct sources *so
     bool is_member = sources->fed_channel != PROGRAM_NONE;
     const struct subscription *s = match(sources, is_member ? sources->fed_channel : record->channel, record->topic);
     if (s == NULL) return;
-    enum history_retain retain = record->is_correction ? HISTORY_CORRECTION : !record->is_retained ? HISTORY_NOT_RETAINED
+    enum history_retain retain = record->is_correction                        ? HISTORY_CORRECTION
+                                 : !record->is_retained                       ? HISTORY_NOT_RETAINED
                                  : is_member && record->kind == INPUT_MESSAGE ? HISTORY_RETAINED_FOR_TABLES
                                                                               : HISTORY_RETAINED;
     put(r, (struct history_record){.kind = HISTORY_MESSAGE,
@@ -318,12 +324,6 @@ static bool is_reset(const struct input_record *record)
     return record->kind == INPUT_PROGRAM && record->subscription == PROGRAM_RESETS_STATE;
 }
 
-/* A replay discards its state only together with the whole pipeline, so the marks of an edit do not apply to it. */
-static bool is_reset_mark(const struct input_record *record)
-{
-    return record->kind == INPUT_OUTAGE && record->subscription == PIPELINE_STATE_RESET && record->payload.length == 0;
-}
-
 static bool is_change(const struct input_record *record, enum member_change change)
 {
     return record->kind == INPUT_MEMBER && record->subscription == change;
@@ -335,7 +335,7 @@ static bool skips_input_queue(const struct file_position *at, const struct input
     enum input_kind kind = record->kind;
     return record->member == at->member &&
            (kind == INPUT_ROWS || kind == INPUT_ROWS_END || kind == INPUT_EVENT || kind == INPUT_ALARM_REMOVED ||
-            kind == INPUT_STATE || is_reset(record) || is_reset_mark(record) || (kind == INPUT_RESTART && !record->is_broadcast) ||
+            kind == INPUT_STATE || is_reset(record) || (kind == INPUT_RESTART && !record->is_broadcast) ||
             (kind == INPUT_TABLE_LOADED && record->subscription != 0) || is_change(record, MEMBER_RETAINED));
 }
 
@@ -346,9 +346,6 @@ static void put_at_cursor(struct history_reader *r, const struct sources *source
         put_snapshot(r, record->payload, false);
     } else if (is_reset(record)) {
         if (r->query.wants_state) put(r, (struct history_record){.kind = HISTORY_STATE, .detail = HISTORY_PART_LAST});
-    } else if (is_reset_mark(record)) {
-        if (r->query.wants_state)
-            put(r, (struct history_record){HISTORY_OUTAGE, PIPELINE_STATE_RESET, record->number, .number = record->number});
     } else if (record->kind == INPUT_RESTART) {
         put(r, (struct history_record){HISTORY_RESTART, (uint8_t)record->subscription, .time_ms = record->number});
     } else if (record->kind == INPUT_MEMBER) {

@@ -273,7 +273,8 @@ __attribute__((noinline)) static void explain_message(struct tracer *t, const st
     struct pipeline_result result;
     struct text payload = text_slice((const char *)message->payload.data, message->payload.length);
     uint64_t began_ns = clock_thread_ns();
-    t->metadata = (struct metadata){message->headers, message->is_retained, message->is_correction};
+    t->metadata = (struct metadata){
+        .headers = message->headers, .is_retained = message->is_retained, .is_correction = message->is_correction};
     resolve_payload(t, channel->index, message);
     if (!copy_state(t)) {
         queue_report(t, message->topic, payload, now_ms, NULL);
