@@ -12,7 +12,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import new_client
 from tests.harness.postgres import Postgres
 from tests.harness.process import wait_until
-from tests.harness.stateful import pair, placement_field, with_state_dirs
+from tests.harness.stateful import pair, placement_field, wait_moved, with_state_dirs
 
 SOURCE = 'stream In = Reading.from(mq, topic: "in/NAME")\n'
 # A window starts with its first reading, so no test waits for a boundary.
@@ -152,4 +152,22 @@ def test_the_standby_continues_with_the_marks_of_an_edit(stack, tmp_path, names)
     primary, _ = pair(plant.cluster)
     primary.kill()
     assert plant.totals("p/edited", 1) == [(2, True)]
+    assert plant.totals("p", 1) == [(3, False)]
+
+
+@pytest.mark.parametrize("names", [["p"], ["p", "q"]], ids=["alone", "shared"])
+def test_an_edit_a_pause_and_a_migration_mark_no_totals_of_qos_0_inputs(stack, tmp_path, names):
+    plant = Plant(stack, tmp_path, workers=2)
+    plant.deploy(SUM, names, 9)
+    primary, _ = pair(plant.cluster)
+    plant.send(1, p=0)
+    time.sleep(2.2)  # An outage must not count from the last input.
+    plant.deploy(SUM + "# An edit\n", names, 9)
+    assert perun(plant.cluster, "pause", "g").returncode == 0
+    plant.send(2, p=0)
+    time.sleep(2.2)
+    assert perun(plant.cluster, "resume", "g").returncode == 0
+    time.sleep(2.2)
+    assert perun(plant.cluster, "drain", primary.id).returncode == 0
+    wait_moved(plant.cluster, primary.id)
     assert plant.totals("p", 1) == [(3, False)]
