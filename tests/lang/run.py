@@ -274,6 +274,7 @@ RULE_HEADINGS = {
 COVERED_ELSEWHERE = {
     **dict.fromkeys(["clock-and-timers", "windows", "aggregates", "stopping-and-flushing"], "golden"),
     "delivery-guarantees": "tests/process, tests/drills",
+    "totals-after-an-outage-or-an-edit": "tests/unit/common/engine/advisory_test.c, tests/process/state",
     "gaps": "tests/unit/common/engine/time_test.c, tests/process/state",
     "diagnostics": "every script with `# fails:` or `# warns:`",
 }
