@@ -7,7 +7,7 @@ import subprocess
 from tests.harness.cluster import binary
 from tests.operations.alarms import ALARMS, EXACT, Transitions
 from tests.operations.connectors import ALWAYS, IF_STATEFUL, SINKS, server_of, shard_filters
-from tests.operations.rules import KINDS, RETAINED, incomplete, program, streams_of
+from tests.operations.rules import KINDS, LATENESS_MS, RETAINED, incomplete, program, streams_of
 
 EXACTLY_ONCE, AT_LEAST_ONCE = "exactly once", "at least once"
 HOSTILE_KEYS = 10**6  # The keys from this number on belong to a hostile device. Their results have no model.
@@ -119,6 +119,7 @@ class Oracle:
         self.paused_after = None  # During a pause, the number of the last input that may have been processed.
         self.may_repeat_retained = False  # True while the user has confirmed the duplicates of new broker sessions.
         self.models, self.timers = {}, collections.defaultdict(list)
+        self.edited_at = None  # The newest event time before the last edit that has reset state.
         self.postponable = set()  # Each (stream, key) whose last result comes from a timer that an outage can postpone.
 
     def advance(self, n):
@@ -142,20 +143,21 @@ class Oracle:
             ledger.transitions.replaced_at = max(last_input, ledger.transitions.replaced_at)
 
     def reset(self):
-        before, self.models = self.models, {}
+        before, self.models, self.edited_at = self.models, {}, None
         self.timers.clear()
         self.reload_rows(before)
 
     def start_generation(self):
         self.models = {key: model.next_generation() for key, model in self.models.items()}
         self.timers.clear()
+        self.edited_at = self.inputs + LATENESS_MS  # The time of the markers that have ended the load.
 
     def checkpoint(self):
-        return copy.deepcopy((self.inputs, self.models, self.timers), {id(self): self})
+        return copy.deepcopy((self.inputs, self.models, self.timers, self.edited_at), {id(self): self})
 
     def restore(self, checkpoint, gap_end):
         before = self.models
-        self.inputs, self.models, self.timers = checkpoint
+        self.inputs, self.models, self.timers, self.edited_at = checkpoint
         for key, model in self.models.items():
             model.restore(before[key], gap_end)
         self.reload_rows(before)

@@ -49,6 +49,7 @@ OPERATORS = {
     "Followed": "A as a -> B as b .partition_by(k).within(400ms).emit(k: a.k, r: [a.n« + a.v», b.n])",
     "Absent": "A as a .not(B).partition_by(k).within(400ms)«.where(a.v == 0)».emit(k: a.k, r: a.n)",
 }
+MARKED_BY_EDITS = {"Tumbling", "Sliding", "Held", "Session", "Latest"}  # These operators get an advisory mark.
 FILTER = {"Passed": "In.where(v % 4 != 2« and n > 0»).emit(k, r: [n, v])"}
 UNNEST = {"Part": "In.select(k, n, «v, »parts: range(v % 4)).unnest(parts).emit(k, r: [n, value])"}
 TABLE = {**TOTAL, "Row": "In.lookup(Rows, k).emit(k, r: [n« + 0 * v», Rows.x ?? 0])"}
@@ -238,7 +239,8 @@ class OperatorsModel(TotalModel):
 
     def emit_since(self, start, stream, result):
         """Emits a result that is incomplete if an input after `start` may be missing."""
-        self.emit(stream, incomplete(result) if start < self.gap_end + LATENESS_MS else result)
+        is_edited = stream in MARKED_BY_EDITS and self.oracle.edited_at is not None and start <= self.oracle.edited_at
+        self.emit(stream, incomplete(result) if is_edited or start < self.gap_end + LATENESS_MS else result)
 
     def at(self, time, *call):
         self.oracle.timers[time].append(call)

@@ -169,6 +169,7 @@ def await_reset(test, pipeline, is_disturbed=False):
     if not is_disturbed:
         yield from test.wait(lambda: test.cluster_problem() or (pipeline.expected_resets and "no reset was reported"))
     yield from test.wait(test.cluster_problem)
+    yield 0.3  # An arrival-time window that overlaps the edit would be marked as incomplete.
     pipeline.oracle.start_generation()
     pipeline.group.is_idle = False
 
