@@ -29,14 +29,14 @@ def mosquitto_path():
 
 
 class Broker:
-    """A Mosquitto broker with the settings from docker/mosquitto.conf."""
+    """A Mosquitto broker with the settings from docker/mosquitto.conf. `is_stock` selects Mosquitto's defaults instead."""
 
     has_qos_2 = True
     saves_sessions = True  # Sessions survive a graceful restart.
     sends_one_at_a_time = starts_slowly = False
     queue_max = None  # Maximum number of queued messages per session. None if no test reaches the limit.
 
-    def __init__(self, folder, port=None, extra="", name="broker"):
+    def __init__(self, folder, port=None, extra="", name="broker", is_stock=False):
         self._init_location(folder, name, port)
         self.config, self.saved = self.folder / "mosquitto.conf", self.folder / "mosquitto.db"
         shipped = (ROOT / "docker/mosquitto.conf").read_text()
@@ -45,6 +45,8 @@ class Broker:
             for l in shipped.split("\n")
             if not l.startswith(("listener", "persistence_location", "user ", "log_dest", "include_dir"))
         ]
+        if is_stock:
+            settings = ["allow_anonymous true", "persistence true"]
         user = "user root\n" if os.geteuid() == 0 else ""
         self.config.write_text(
             "\n".join(settings)

@@ -1,0 +1,121 @@
+"""Tests retained messages at QoS 0 through edits and resets, and the memory that they need."""
+import pytest
+
+from tests.harness.broker_emulator import Rules
+from tests.harness.device_site import ALARMS, FIRST, LONE, RULES, SECOND, STATES, device_site, kill, output
+from tests.harness.process import wait_until
+
+EXTRA = 'stream Extra = Other.from(plant, topic: "FILTER").where(topic(1) != "flow")' + output("topic(1)", "n")
+
+
+@pytest.fixture
+def site(tmp_path):
+    with device_site(tmp_path) as made:
+        yield made
+
+
+def edit(site, name, program, **fields):
+    site.put(name, program.replace("NAME", name), **fields).require_success()
+    site.wait_group()
+
+
+def test_only_stored_messages_are_retained_and_a_reset_delivers_them_again(site):
+    site.report("stored", 1)
+    site.offline("dead")
+    site.online("fine")
+    site.start_rules()
+    site.check({"stored": [1], "dead": ["raised"]})
+    for qos in 0, 1:
+        site.report(f"live-{qos}", 1, qos=qos)
+    site.check({"live-0": [1], "live-1": [1]})
+    with site.outage(kill):
+        site.report("live-1", 2, qos=1)
+    witness = site.witnesses[:]
+    site.check({"live-1": [2]})
+    site.report("live-0", 2)
+    site.check({"live-0": [2]})
+    for rule in RULES:
+        assert [key for key in site.stored.pop(rule) if key != "witness"] == ["stored"], rule
+
+    for rule in LONE, FIRST:
+        site.do("reset-state", rule)
+    states = {"stored": [1], "live-0": [2], "live-1": [2], "witness": witness}
+    site.check(states | {"dead": ["removed", "raised"]}, second={})
+    assert [sorted(site.stored[rule]) for rule in RULES] == [sorted(states), sorted(states), []]
+    with site.outage(kill):
+        pass
+    site.check()
+
+
+def test_edits_of_a_shared_feed_count_no_retained_message_twice(site):
+    site.report("stored", 1)
+    site.transmit("other/old", {"n": 1})
+    site.start_rules()
+    site.report("live", 1)
+    site.check({"stored": [1], "live": [1]})
+
+    edit(site, SECOND, STATES + ALARMS + EXTRA.replace("FILTER", "other/+"))
+    site.check(second={"old": [1]})
+    edit(site, SECOND, STATES.replace("state/+", "state/#") + ALARMS + EXTRA.replace("FILTER", "other/#"))
+    site.check()
+    edit(site, "third", STATES)
+    site.rules += ("third",)
+    site.check(third={"stored": [1], "live": [1]})
+    assert site.placement("third")["feed_id"] == site.placement(FIRST)["feed_id"]
+    with site.outage(kill):
+        pass
+    site.check()
+
+
+def test_widening_a_filter_loses_and_repeats_no_qos_0_input_of_a_neighbor(site):
+    def send(device, number):
+        """Two equal messages look like the copies that overlapping filters cause."""
+        device.publish([("in/flow", {"n": number})] * 2, retain=number % 2 == 0)
+
+    def program(topic_filter):
+        return STATES + EXTRA.replace("FILTER", topic_filter)
+
+    site.start_rules(program("in/flow").replace("!=", "=="))
+    edit(site, SECOND, program("in/flow"))
+    site.proxy.rules = Rules(request_delay_s=0.02)  # Inputs then arrive between the steps of a filter exchange.
+    with site.flow(send, "flow", interval_s=0.005) as sent:
+        for topic_filter in ["in/+", "in/flow"] * 3:
+            edit(site, SECOND, program(topic_filter))
+            site.sync()
+    site.check({"flow": sorted(sent * 2)}, second={})
+
+
+def test_retained_topics_count_towards_the_state_until_they_are_cleared(site):
+    def sizes():
+        """Returns the state of the lone rule and of the shared feed."""
+        total, lone = (
+            sum(worker.metric("perun_pipeline_state_bytes", **labels) for worker in site.cluster.workers)
+            for labels in ({}, {"pipeline": LONE})
+        )
+        return lone, total - lone
+
+    def publish(payload):
+        with site.device() as device:
+            device.publish((f"many/{number}", payload) for number in range(count))
+        site.check()
+
+    def wait_growth(is_expected, what):
+        def has_grown():
+            growth = [now - before for now, before in zip(sizes(), empty)]
+            if not all(map(is_expected, growth)):
+                raise ValueError(growth)
+            return True
+
+        wait_until(has_grown, 40, what)
+
+    count = 10000
+    program = STATES + 'stream Low = Many.from(plant, topic: "many/+").where(n < 0)' + output("topic(1)", "n")
+    site.start_rules(program)
+    site.check()
+    empty = sizes()
+    publish({"n": 1})
+    wait_growth(lambda size: size >= 8 * count, "a hash for each topic in the state")
+    edit(site, LONE, program, state={"budget": f"{int(sizes()[0]) // 1024}KiB"})
+    wait_until(lambda: "state_at_limit" in str(site.placement(LONE)["conditions"]), what="the condition of the budget")
+    publish("")
+    wait_growth(lambda size: size < count, "the release of the memory")
