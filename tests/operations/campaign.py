@@ -8,6 +8,7 @@ from random import Random
 
 from tests.operations import changes, damage, steps
 from tests.operations.connectors import server_of, servers_of
+from tests.operations.devices import Devices
 from tests.operations.oracle import HOSTILE_KEYS, read_promises
 from tests.operations.pipeline import HOT_KEYS, Group, Pipeline, conditions_of
 from tests.operations.rules import LATENESS_MS
@@ -47,6 +48,7 @@ class Campaign:
         self.islands = []  # Tuples of nodes that can reach only each other.
         self.step, self.actions, self.leader, self.last_event = 0, [], None, 0
         self.history, self.counts = [], collections.Counter()
+        self.devices = Devices(self) if cluster.has_devices else None
         self.stalls_checked_at_s = 0
         self.is_draining = False  # The results of a backlog can delay the test's reader for all pipelines.
 
@@ -62,6 +64,9 @@ class Campaign:
     # Load and scheduling
     def on_output(self, message):
         _, name, sink = message.topic.split("/")
+        if self.devices and name == Devices.NAME:
+            self.devices.add_output(sink, message)
+            return
         pipeline = self.pipeline_named[name]
         pipeline.oracle.add_output(sink, message)
         pipeline.explained_at_s[sink] = self.cluster.now()
@@ -74,6 +79,8 @@ class Campaign:
             while (left := due[generator] - self.cluster.now()) > 0:
                 for group in self.groups:
                     group.publish_due(self.rate)
+                if self.devices:
+                    self.devices.change_due()
                 self.cluster.run(min(left, TICK_S))
                 self.check_stalls()
             self.cluster.run(0)  # With many slow generators, one is always due. The sinks must still be read.
@@ -169,6 +176,8 @@ class Campaign:
         if server in self.stopped_servers:
             self.stopped_servers.remove(server)
             self._apply(self.cluster.start_server, [server])
+            if self.devices and server == "broker":
+                self.devices.reconnect()
 
     def set_password(self, server, password):
         self.note(f"change the password of {server} to {password}")
@@ -548,6 +557,8 @@ class Campaign:
             instances = len(pipeline.view["placements"])
             assert instances == pipeline.instances, f"{pipeline.name} has {instances} instances"
         yield from self.wait(self.drops_problem)
+        if self.devices and "broker" not in self.stopped_servers:
+            yield from self.devices.verify()
         for group in self.groups:
             self.check_sharing(group)
             if group.rule.may_share:
@@ -575,6 +586,8 @@ class Campaign:
             strings = {key: str(value) for key, value in params.items()}
             self.connectors[name] = self.numbered({"name": name, "connector_type": kind, "params": strings})
         yield from self.create_connectors()
+        if self.devices:
+            yield from self.devices.set_up()
         yield from self.create_groups()
         yield from self.verify()
 
@@ -610,7 +623,11 @@ class Campaign:
         pairs = [f"{pipeline.name} {' '.join(map('+'.join, pipeline.workers()))}" for pipeline in self.pipelines]
         self.note(f"== {' and '.join(names)} (leader {self.leader}; primary+standby: {', '.join(pairs)})")
         synced = self.last_standby_sync()
+        if self.devices:
+            self.devices.start_step()
         self.interleave(*[self.perform(action, Random(random.random())) for action in self.actions])
+        if self.devices:
+            self.devices.stop_changes()
         self.interleave(self.verify())
         # On real processes, a busy machine can cost a pipeline its standby at any time.
         if self.cluster.is_simulated and set(names) <= {

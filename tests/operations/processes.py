@@ -16,7 +16,7 @@ from tests.operations.steps import NODES, WORKERS
 
 
 class ProcessCluster(contextlib.ExitStack):
-    is_simulated = False
+    is_simulated, has_devices = False, True
 
     def __init__(self, folder, deployment):
         super().__init__()
@@ -148,6 +148,8 @@ class ProcessCluster(contextlib.ExitStack):
 
 class ProcessSite(ProcessCluster):
     """`perun run --watch` on a folder that starts empty. Its only node is "run"."""
+
+    has_devices = False
 
     def open_nodes(self, _certificates):
         self.files = self.folder / "site"

@@ -37,7 +37,7 @@ class RemoteBroker(mqtt.Broker):
 
 
 class SimulatedCluster(contextlib.ExitStack):
-    is_simulated = True
+    is_simulated, has_devices = True, False
     connectors = {name: ("mqtt", {"host": HOSTS[SERVER_OF[name]], "port": 1883, **LOGIN}) for name in ("mq", "far")}
 
     def __init__(self, folder, deployment):
