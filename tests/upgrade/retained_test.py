@@ -1,0 +1,47 @@
+"""Tests the retained state of devices with subscriptions that the binary PERUN_PREVIOUS has made. See README.md."""
+import os
+
+import pytest
+
+from tests.harness.cluster import binary
+from tests.harness.device_site import device_site, kill, restart
+from tests.harness.guard import check_child_errors  # noqa: F401 (pytest fixture)
+from tests.harness.process import wait_until
+from tests.process.state.devices_test import FAULTS, check_nothing_repeats, check_outage, start_rules
+
+OLD = os.path.abspath(os.environ["PERUN_PREVIOUS"])
+
+
+@pytest.mark.parametrize("stop", [restart, kill], ids=["stopped", "killed"])
+def test_an_upgrade_replays_nothing_and_later_outages_miss_nothing(tmp_path, stop):
+    with device_site(tmp_path, OLD) as site:
+        site.report("stored", 1)
+        start_rules(site, {"stored": [1]})
+        for qos in 0, 1:
+            site.report(f"live-{qos}", 1, 2, qos=qos)
+        site.report("leftover", 1)
+        site.report("leftover", 2, retain=False)
+        site.offline("stale")
+        site.online("stale", retain=False)
+        site.offline("back")
+        states = {"live-0": [1, 2], "live-1": [1, 2], "leftover": [1, 2]}
+        site.check(states | {"stale": ["raised", "cleared"], "back": ["raised"]})
+
+        with site.readings("traffic", qos=1) as traffic:
+            with stop(site):
+                for node in site.cluster.nodes():
+                    node.binary = binary()
+            wait_until(lambda: len(site.loaders()) >= 2, 60, "the first fetch of both feeds")
+            site.wait_loads()
+            site.check()
+
+            with site.outage(restart):
+                site.report("live-0", 3)
+                site.online("back")
+            site.check({"live-0": [3], "back": ["cleared"]})
+        site.check({"traffic": traffic})
+
+        for fault in FAULTS:
+            check_outage(site, fault)
+        check_nothing_repeats(site, kill)
+        assert site.cluster.events_of("state_lost") == []
