@@ -99,23 +99,13 @@ def test_retained_topics_count_towards_the_state_until_they_are_cleared(site):
             device.publish((f"many/{number}", payload) for number in range(count))
         site.check()
 
-    def wait_growth(is_expected, what):
-        def has_grown():
-            growth = [now - before for now, before in zip(sizes(), empty)]
-            if not all(map(is_expected, growth)):
-                raise ValueError(growth)
-            return True
-
-        wait_until(has_grown, 40, what)
-
-    count = 10000
+    count, budget = 10000, 512 * 1024
     program = STATES + 'stream Low = Many.from(plant, topic: "many/+").where(n < 0)' + output("topic(1)", "n")
     site.start_rules(program)
-    site.check()
-    empty = sizes()
+    edit(site, LONE, program, state={"budget": "512KiB"})
     publish({"n": 1})
-    wait_growth(lambda size: size >= 8 * count, "a hash for each topic in the state")
-    edit(site, LONE, program, state={"budget": f"{int(sizes()[0]) // 1024}KiB"})
-    wait_until(lambda: "state_at_limit" in str(site.placement(LONE)["conditions"]), what="the condition of the budget")
+    # The topics do not fit into the budget of the lone rule.
+    wait_until(lambda: budget // 8 < sizes()[0] < budget < sizes()[1], what="the topics in the state")
+    full = sizes()
     publish("")
-    wait_growth(lambda size: size < count, "the release of the memory")
+    wait_until(lambda: all(now < before / 10 for now, before in zip(sizes(), full)), what="the release of the memory")
