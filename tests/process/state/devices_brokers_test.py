@@ -4,7 +4,7 @@ import time
 import pytest
 
 from tests.harness.broker_emulator import Rules
-from tests.harness.device_site import RULES, STATES, device_site, kill
+from tests.harness.device_site import RULES, STATES, device_site, kill, lost_session
 from tests.harness.process import free_port, wait_until
 
 BATCH = 100  # The stored messages that a slow broker sends at once.
@@ -115,6 +115,23 @@ def test_a_lone_rule_stays_connected_if_the_broker_replaces_its_client_id(tmp_pa
         assert sum(name.endswith("-load") for name, _ in site.proxy.connects[before:]) <= 1
         site.report("a", 2)
         site.check({"a": [2]})
+
+
+def test_a_connect_that_races_with_the_start_of_the_broker_repeats_and_misses_nothing(site):
+    """A proxy in front of a starting broker closes the first connection, as an MQTT 3.1.1 broker would."""
+
+    def close_once(link):
+        if link.client_id not in closed:
+            closed.add(link.client_id)
+            link.end("starting", b"")
+
+    site.start_rules()
+    site.report("same", 1)
+    site.check({"same": [1]})
+    closed = set()
+    with site.outage(lost_session):
+        site.proxy.is_busy = close_once
+    site.check()
 
 
 def test_a_link_that_resets_every_second_neither_repeats_nor_starves_inputs(site):

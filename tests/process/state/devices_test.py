@@ -229,10 +229,11 @@ def test_a_changed_state_takes_effect_once_and_no_other_message_repeats(site, fa
     check_nothing_repeats(site, disconnect)
 
 
-@pytest.mark.parametrize("fault", [kill, lost_session], ids=lambda fault: fault.__name__)
-def test_an_outage_during_the_first_load_misses_and_repeats_nothing(tmp_path, fault):
+@pytest.mark.parametrize("first", [kill, lost_session], ids=lambda fault: fault.__name__)
+def test_outages_during_the_first_load_miss_and_repeat_nothing(tmp_path, first):
     with device_site(tmp_path) as site:
         site.report("stored", 1)
         start_rules(site, {"stored": [1]})
-        check_outage(site, fault)
+        for fault in first, failover, broker_restart, disconnect:
+            check_outage(site, fault)
         check_nothing_repeats(site, disconnect)
