@@ -111,7 +111,6 @@ class Scene:
         self.bridge.cut()
         self.publish(level, changed)
         pathlib.Path(f"/proc/{self.worker.process.pid}/clear_refs").write_text("5", encoding="ascii")  # Resets VmHWM.
-        before_mib = self.memory_mib("VmRSS")
         self.bridge.open()
         wait_until(lambda: self.bridge.pairs, 60, "the connection", every=0.001)
         connected_s = time.monotonic()
@@ -120,7 +119,7 @@ class Scene:
             self.wait_loads()
         return [
             row(f"{name}.duration", duration_s, "s", 1),
-            row(f"{name}.peak_memory_growth", self.memory_mib("VmHWM") - before_mib, "MiB", 1),
+            row(f"{name}.peak_memory", self.memory_mib("VmHWM"), "MiB", 1),
             row(f"{name}.live_wait.max", max(self.waits_s) * 1000, "ms", len(self.waits_s), LIVE_WAIT_GATE_MS),
         ]
 
