@@ -41,7 +41,10 @@ class Pipeline:
         self.discarded = 0  # The results that a full buffer has discarded.
         self.explained_at_s = {}  # sink -> when it last had an output, or a reason to have none
         self.view = None  # The group's API object with the placements of this pipeline, as of the last check.
-        for key in (0, SIDE)[: rule.may_share + rule.is_wide]:
+        self.expect_retained()
+
+    def expect_retained(self):
+        for key in (0, SIDE)[: self.rule.may_share + self.rule.is_wide]:
             self.oracle.expect("Marker", key, RETAINED)
 
     def source(self):

@@ -198,6 +198,7 @@ def reset_state(test, random, disturb=None):
     pipeline = random.choice(eligible_pipelines(test, reset_state))
     yield from prepare_reset(test, pipeline)
     test.note(f"reset the state of {pipeline.name}")
+    pipeline.expect_retained()
     yield from test.call("POST", f"{pipeline.group.path}/reset-state?wait=0&pipeline={pipeline.name}")
     if disturb:
         yield from disturb(test, random)
