@@ -768,7 +768,8 @@ static bool reads_deletion(const struct source *source)
 /* Returns the first format from `first` on in which a source reads the pending message, or PROGRAM_NONE. */
 static uint32_t next_format(struct pipeline *p, uint32_t first)
 {
-    if (p->input.pending.payload.length == 0 && stream_is_correcting(p)) return PROGRAM_NONE; /* It only deletes rows. */
+    if (p->input.pending.payload.length == 0 && stream_is_correcting(p))
+        return PROGRAM_NONE; /* It only deletes rows. */
     bool is_deletion = p->input.pending.payload.length == 0 && (is_from_kafka(p) || tables_match_message(p));
     uint32_t next = PROGRAM_NONE;
     for (uint32_t i = 0; i < p->matched.sources_count; i++) {

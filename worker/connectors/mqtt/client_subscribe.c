@@ -64,12 +64,12 @@ static bool marks_stored(const struct mqtt_client *c, const struct connection_fi
 static struct mqtt_filter filter_of(const struct mqtt_client *c, const struct connection_filter *filter)
 {
     bool is_marked = marks_stored(c, filter);
-    return (struct mqtt_filter){
-        .filter = filter->filter,
-        .qos = filter->delivery,
-        .has_read_retained = filter->skips_stored || filter->has_read_stored || (is_marked && c->base.options.has_feed),
-        .repeats_retained = filter->repeats_stored && !is_marked,
-        .keeps_retain_flag = filter->skips_stored || is_marked};
+    return (struct mqtt_filter){.filter = filter->filter,
+                                .qos = filter->delivery,
+                                .has_read_retained = filter->skips_stored || filter->has_read_stored ||
+                                                     (is_marked && c->base.options.has_feed),
+                                .repeats_retained = filter->repeats_stored && !is_marked,
+                                .keeps_retain_flag = filter->skips_stored || is_marked};
 }
 
 enum loading {
@@ -232,8 +232,8 @@ static void list_aliases(const struct mqtt_client *c, struct source_session *out
         uint32_t topic_at = (uint32_t)alias.length;
         text_append_cstr(&alias, at->filter);
         (void)text_builder_cstr(&alias);
-        source_session_add_filter(
-            out, (struct connection_filter){alias.data, topic_at, at->delivery, .skips_stored = true});
+        source_session_add_filter(out,
+                                  (struct connection_filter){alias.data, topic_at, at->delivery, .skips_stored = true});
         source_session_add_previous_filter(out, at->filter);
     }
 }

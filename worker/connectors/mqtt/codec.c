@@ -165,7 +165,7 @@ int mqtt_connack_read(struct bytes body, bool is_v5, struct mqtt_connack *out)
                            .qos_max = 2,
                            .has_retain = 1,
                            .has_subscription_ids = UINT32_MAX,
- .has_shared_subscriptions = is_v5};
+                           .has_shared_subscriptions = is_v5};
     uint32_t flags = read_u8(&r), code = read_u8(&r);
     /* An older broker responds to an MQTT 5 CONNECT with a two-byte CONNACK that has no properties. */
     if (is_v5 && r.left > 0) read_properties(&r, &p);
@@ -179,8 +179,8 @@ int mqtt_connack_read(struct bytes body, bool is_v5, struct mqtt_connack *out)
                                  .qos_max = (uint8_t)p.qos_max,
                                  .has_retain = p.has_retain != 0,
                                  .has_subscription_ids = is_v5 && p.has_subscription_ids != 0,
- .has_shared_subscriptions = p.has_shared_subscriptions != 0,
- .names_subscription_ids = p.has_subscription_ids != UINT32_MAX};
+                                 .has_shared_subscriptions = p.has_shared_subscriptions != 0,
+                                 .names_subscription_ids = p.has_subscription_ids != UINT32_MAX};
     return 0;
 }
 

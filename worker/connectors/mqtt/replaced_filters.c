@@ -34,9 +34,9 @@ static uint32_t count_copies(const struct replaced_filters *replaced, struct tex
 {
     uint32_t count = 0;
     for (uint32_t i = 0; i < replaced->count; i++) {
- const struct replaced_filter *old = &replaced->items[i];
- count += old->after < position && position <= old->until && topic_matches(text_of(old->filter), topic);
-}
+        const struct replaced_filter *old = &replaced->items[i];
+        count += old->after < position && position <= old->until && topic_matches(text_of(old->filter), topic);
+    }
     return count;
 }
 

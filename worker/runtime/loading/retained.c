@@ -194,8 +194,9 @@ static bool step_fetch(struct runner *runner)
     struct fetch *fetch = retained->fetch;
     uint64_t now_ms = uv_now(&runner->thread->loop);
     /* A message that the broker has queued for the carrier may be the same as a fetched one. */
-    bool is_lagging =
-        channel_peer(runner_source(runner)) == NULL || (runner->feed->runner->data->health.lag_samples & 1) || recovery_is_busy(runner_source(runner->feed->runner));
+    bool is_lagging = channel_peer(runner_source(runner)) == NULL ||
+                      (runner->feed->runner->data->health.lag_samples & 1) ||
+                      recovery_is_busy(runner_source(runner->feed->runner));
     if (retained->batch.length == 0 || (is_lagging && !retained->is_first_batch))
         retained->log_at_ms = now_ms + LIVE_COPY_MS;
     if (retained->is_first_batch) {

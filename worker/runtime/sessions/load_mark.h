@@ -3,7 +3,6 @@
 
 #include "worker/runtime/runner.h"
 
-
 /* Call before subscribing in a resumed session. Clears is_in_session of the marked filters, so that their retained
  * messages count as missing. Returns true if there are any. */
 bool load_mark_resume(const struct channel *channel);
