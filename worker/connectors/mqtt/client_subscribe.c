@@ -255,6 +255,7 @@ static void continue_renewal(struct mqtt_client *c)
     struct client_subscriptions *s = &c->subscriptions;
     struct source_session aliases = {0};
     list_aliases(c, &aliases);
+    INVARIANT(aliases.filters != NULL);
     char **names = mem_zalloc_array(aliases.filters_count, sizeof *names);
     for (uint32_t i = 0; i < aliases.filters_count; i++) names[i] = aliases.filters[i].filter;
     struct connection_filters leave = {aliases.filters, aliases.filters_count, aliases.previous_filters,
