@@ -24,6 +24,7 @@ struct conn {
     struct bytes_buffer input;
     size_t length; /* Body length of the last packet read. */
     bool is_v5;
+    bool has_subscribed; /* The script follows only the first SUBSCRIBE. */
 };
 /* Reads the next packet into `body` and returns its first header byte. Returns -1 if the client disconnects or the
  * connection must be closed. */
@@ -133,13 +134,15 @@ static void serve(struct conn *c)
     for (int first; !should_close && (first = conn_read_packet(c, body)) >= 0;) {
         if (first == 0x10) should_close = handle_connect(c, body);
         if (first == 0x82) {
-            if (script_is(c, SCRIPT_QUEUED)) send_queued(c);
+            if (script_is(c, SCRIPT_QUEUED) && !c->has_subscribed) send_queued(c);
             if (script_is_qos_1(c))
                 handle_subscribe_qos_1(c, body);
             else
                 handle_subscribe(c, body);
-            should_close = send_script(c, SCRIPT_BYTES_AFTER_SUBACK) || send_script(c, SCRIPT_QOS_1) ||
-                           send_script(c, SCRIPT_QOS_1_UNANNOUNCED);
+            should_close =
+                !c->has_subscribed && (send_script(c, SCRIPT_BYTES_AFTER_SUBACK) || send_script(c, SCRIPT_QOS_1) ||
+                                       send_script(c, SCRIPT_QOS_1_UNANNOUNCED));
+            c->has_subscribed = true;
         }
         if (first == 0xc0 && !script_is(c, SCRIPT_MUTE)) conn_send(c, pong, sizeof pong);
         if (first == 0xc0) atomic_fetch_add(&c->broker->pings, 1);
