@@ -36,6 +36,9 @@ void aggregates_check_types(const struct aggregates *aggregates, struct work *wo
 /* Adds one event to the record. `values` has one value per window argument, followed by the event's time. */
 void aggregates_add(const struct aggregates *aggregates, struct pool *pool, struct retained *record, struct work *work,
                     const struct value *values);
+/* Like aggregates_add(), but changes only `last`. Returns false and does nothing if the record has no event yet. */
+bool aggregates_correct(const struct aggregates *aggregates, struct pool *pool, struct retained *record,
+                        struct work *work, const struct value *values);
 /* Merges `later` into `record`. The events in `later` must be newer than those in `record`. */
 void aggregates_merge(const struct aggregates *aggregates, struct pool *pool, struct retained *record,
                       struct work *work, const struct retained *later);

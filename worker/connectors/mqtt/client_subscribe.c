@@ -1,14 +1,18 @@
 /* The subscriptions of the native MQTT client.
  *
- * The filters of a persistent session have Retain As Published, so the owner sees which live messages are retained.
- * Stored messages have the same flag. A new filter therefore requests them under an identifier with
+ * The filters of a feed's persistent session have Retain As Published, so the owner sees which live messages are
+ * retained. Stored messages have the same flag. A new filter therefore requests them under an identifier with
  * MQTT_SUBSCRIPTION_STORED, and a second SUBSCRIBE in the same write removes that flag. Mosquitto applies the options
- * of the first SUBSCRIBE for good, and attaches the identifier when it queues a message.
+ * of the first SUBSCRIBE for good, and attaches the identifier when it queues a message. A live message can fall
+ * between the two packets. The identifier therefore also numbers the load, which has at most one stored message per
+ * topic.
  *
  * EMQX instead sends stored messages later, with the identifier and options that the filter has by then. Its second
  * SUBSCRIBE waits for the last of them, and the first does without Retain As Published. EMQX is recognized by its
  * CONNACK, which names the default for subscription identifiers. Waiting is correct for any broker that follows the
  * standard.
+ *
+ * A direct pipeline marks its stored messages too, because it can inherit the session of a feed.
  *
  * Because Mosquitto keeps the options, a filter without Retain As Published must be renewed. It is exchanged for an
  * alias, which is a shared subscription of the same topics, and then exchanged back. */
@@ -20,6 +24,7 @@
 #include "worker/connectors/mqtt/client.h"
 
 #define SUBSCRIBE_DELAY_MAX_MS 2000u /* See client_retained. */
+#define RENEWAL_TESTS_MAX 3u
 #define REASON_NOT_SHARED 0x9e
 #define REASON_FAILURE 0x80
 /* An unused topic. In MQTT 3.1.1, only a SUBACK reveals whether the broker supports QoS 2. */
@@ -63,13 +68,12 @@ static bool marks_stored(const struct mqtt_client *c, const struct connection_fi
  * fetches the stored messages itself. */
 static struct mqtt_filter filter_of(const struct mqtt_client *c, const struct connection_filter *filter)
 {
-    bool is_marked = marks_stored(c, filter);
+    bool is_marked = marks_stored(c, filter), has_book = is_marked && c->base.options.has_feed;
     return (struct mqtt_filter){.filter = filter->filter,
                                 .qos = filter->delivery,
-                                .has_read_retained = filter->skips_stored || filter->has_read_stored ||
-                                                     (is_marked && c->base.options.has_feed),
+                                .has_read_retained = filter->skips_stored || filter->has_read_stored || has_book,
                                 .repeats_retained = filter->repeats_stored && !is_marked,
-                                .keeps_retain_flag = filter->skips_stored || is_marked};
+                                .keeps_retain_flag = filter->skips_stored || has_book};
 }
 
 enum loading {
@@ -106,10 +110,10 @@ static void queue_request(struct mqtt_client *c, struct mqtt_subscribe request, 
         stored[i] = live[i] = request.filters[i];
         stored[i].has_read_retained = false;
         stored[i].repeats_retained = loading == LOADING_ALWAYS;
-        stored[i].keeps_retain_flag = !s->sends_stored_late;
+        stored[i].keeps_retain_flag &= !s->sends_stored_late;
         live[i].has_read_retained = true;
     }
-    struct mqtt_subscribe first = {request.id, request.subscription | MQTT_SUBSCRIPTION_STORED, stored, request.count};
+    struct mqtt_subscribe first = {request.id, request.subscription | s->load_id, stored, request.count};
     struct mqtt_subscribe second = {request.id, request.subscription, live, request.count};
     *(s->sends_stored_late ? &second.id : &first.id) = CLIENT_UNAWAITED_ID;
     mqtt_subscribe_write(&s->unsent, &first, true);
@@ -197,7 +201,7 @@ static void exchange_filters(struct mqtt_client *c, const struct connection_filt
         *added = filter_of(c, &filters->items[request.count]);
         if (!marks_stored(c, &filters->items[request.count])) continue;
         added->has_read_retained = true;
-        added->keeps_retain_flag = !s->sends_stored_late;
+        added->keeps_retain_flag &= !s->sends_stored_late;
     }
     for (size_t i = 0; i < filters->previous_count; i++) {
         const char *old = filters->previous[i];
@@ -249,8 +253,8 @@ static void test_aliases(struct mqtt_client *c, const struct source_session *ali
     }
 }
 
-/* Queues the requests of the renewal's next step. */
-static void continue_renewal(struct mqtt_client *c)
+/* Queues the requests of one step of the renewal. */
+static void renew(struct mqtt_client *c, enum client_renewal step)
 {
     struct client_subscriptions *s = &c->subscriptions;
     struct source_session aliases = {0};
@@ -261,24 +265,25 @@ static void continue_renewal(struct mqtt_client *c)
     struct connection_filters leave = {aliases.filters, aliases.filters_count, aliases.previous_filters,
                                        aliases.previous_filters_count},
                               back = {s->wanted.items, s->wanted.count, names, aliases.filters_count};
-    bool is_refused = false;
-    for (size_t i = 0; i < s->codes.length; i++) is_refused |= s->codes.data[i] >= REASON_FAILURE;
-    if (s->renewal == RENEWAL_DUE) {
-        s->renewal = RENEWAL_TESTING;
-        test_aliases(c, &aliases);
-    } else if (s->renewal == RENEWAL_TESTING && is_refused) {
-        s->renewal = RENEWAL_REFUSED;
-        queue_unsubscribe(c, &back);
-    } else if (s->renewal == RENEWAL_TESTING) {
-        s->renewal = RENEWAL_LEAVING;
-        exchange_filters(c, &leave, 0);
-    } else {
-        s->renewal = RENEWAL_RETURNING;
-        exchange_filters(c, &back, aliases.filters[0].topic_at);
-        queue_subscribe(c, back.items, back.count, NULL);
-    }
+    if (step == RENEWAL_TESTING) test_aliases(c, &aliases);
+    if (step == RENEWAL_REFUSED) queue_unsubscribe(c, &back);
+    if (step == RENEWAL_LEAVING) exchange_filters(c, &leave, 0);
+    if (step == RENEWAL_RETURNING) exchange_filters(c, &back, aliases.filters[0].topic_at);
     free(names);
     source_session_free(&aliases);
+}
+
+static void continue_renewal(struct mqtt_client *c)
+{
+    struct client_subscriptions *s = &c->subscriptions;
+    bool is_refused = s->interrupted_tests >= RENEWAL_TESTS_MAX; /* A broker may refuse by disconnecting. */
+    for (size_t i = 0; s->renewal == RENEWAL_TESTING && i < s->codes.length; i++)
+        is_refused |= s->codes.data[i] >= REASON_FAILURE;
+    s->renewal = is_refused ? RENEWAL_REFUSED : s->renewal + 1;
+    if (s->renewal == RENEWAL_LEAVING) s->interrupted_tests = 0;
+    s->relies_on_aliases = s->renewal == RENEWAL_LEAVING || s->renewal == RENEWAL_RETURNING;
+    renew(c, s->renewal);
+    if (s->renewal == RENEWAL_RETURNING) queue_subscribe(c, s->wanted.items, s->wanted.count, NULL);
 }
 
 static void plan_renewal(struct mqtt_client *c, const struct connection_filters *filters)
@@ -314,10 +319,14 @@ void client_subscribe(struct connection *connection, const struct connection_fil
     enum loading *loading = mem_zalloc_array(filters->count + 1, sizeof *loading);
     for (size_t i = 0; i < filters->count; i++) loading[i] = loading_of(c, &filters->items[i], is_exchanged);
     s->after_loading.length = 0;
+    uint64_t load = s->load_id == 0 ? client_now_ms(c) : s->load_id / MQTT_SUBSCRIPTION_LOAD + 1;
+    s->load_id = MQTT_SUBSCRIPTION_STORED | (uint32_t)(load % MQTT_SUBSCRIPTION_LOADS) * MQTT_SUBSCRIPTION_LOAD;
     plan_renewal(c, filters);
     stale_filters_expect(&c->stale, filters);
     if (c->buffer.is_paused) client_wake(c); /* An input may have waited for a request that is now canceled. */
     c->base.has_exchanged_filters = is_exchanged;
+    /* After an interrupted renewal, a plain SUBSCRIBE would duplicate the messages of the aliases. */
+    if (s->relies_on_aliases && s->renewal == RENEWAL_DUE && s->is_resumed) renew(c, RENEWAL_RETURNING);
     if (is_exchanged) exchange_filters(c, filters, 0);
     if (filters->count > 0) queue_subscribe(c, filters->items, filters->count, loading);
     if (!is_exchanged) queue_unsubscribe(c, filters);
@@ -339,6 +348,7 @@ static void report_subscribed(struct mqtt_client *c)
     struct client_subscriptions *s = &c->subscriptions;
     if (s->renewal == RENEWAL_RETURNING) s->renewed_at = last_position(c);
     if (s->renewal != RENEWAL_REFUSED) s->renewal = RENEWAL_NONE;
+    s->relies_on_aliases = false;
     c->base.has_publisher_flags = c->stale.has_ids && s->renewed_at != UINT64_MAX;
     if (s->is_resumed && c->stale.wanted > 0 && !c->drain.is_on) client_start_drain(c, false);
     if (s->refused != 0) {
@@ -479,7 +489,8 @@ void client_drop_requests(struct mqtt_client *c)
     s->unsent.length = s->sizes.length = s->after_loading.length = 0;
     s->requests = s->subscribe_id = s->unsubscribe_id = 0;
     s->awaits_exchange = false;
-    if (s->renewal == RENEWAL_TESTING) s->renewal = RENEWAL_REFUSED; /* A broker may refuse by disconnecting. */
+    s->interrupted_tests += s->renewal == RENEWAL_TESTING;
+    if (s->renewal != RENEWAL_REFUSED) s->renewal = RENEWAL_NONE;
     replaced_filters_free(&s->replaced);
 }
 

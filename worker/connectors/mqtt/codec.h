@@ -112,6 +112,8 @@ struct mqtt_filter {
 /* Flags in a subscription identifier. Brokers store them in their sessions. See client_subscribe.c. */
 #define MQTT_SUBSCRIPTION_EXCHANGE (1u << 20) /* Overlapping filters are being exchanged. */
 #define MQTT_SUBSCRIPTION_STORED (1u << 21) /* The request has asked for the stored messages. */
+#define MQTT_SUBSCRIPTION_LOAD (1u << 22) /* The unit of the number that such a request has. */
+#define MQTT_SUBSCRIPTION_LOADS 64u
 #define MQTT_SUBSCRIPTION_TEST (MQTT_SUBSCRIPTION_EXCHANGE | MQTT_SUBSCRIPTION_STORED) /* Its messages are copies. */
 struct mqtt_subscribe {
     uint16_t id;

@@ -210,7 +210,7 @@ enum copy_verdict stale_filters_inspect(struct stale_filters *stale, const struc
                                         uint64_t position, uint64_t now_ms)
 {
     struct latest_message *latest = &stale->latest;
-    uint32_t id = publish->subscription & ~MQTT_SUBSCRIPTION_STORED;
+    uint32_t id = publish->subscription % MQTT_SUBSCRIPTION_LOAD & ~MQTT_SUBSCRIPTION_STORED;
     if (id >= MQTT_SUBSCRIPTION_EXCHANGE) id = 0;
     /* To save time, the filters are searched only once per millisecond and identifier until there is a suspect. */
     uint64_t checked = now_ms == latest->at_ms ? latest->checked_ids : 0;

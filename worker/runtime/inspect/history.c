@@ -358,7 +358,7 @@ static void put_at_cursor(struct history_reader *r, const struct sources *source
                         (struct history_record){HISTORY_ROWS_PAUSE, .detail = record->subscription == 2});
     } else {
         out.kind = record->kind == INPUT_ROWS ? HISTORY_ROWS : HISTORY_ROWS_END;
-        out.detail = HISTORY_RETAINED;
+        out.detail = record->is_correction ? HISTORY_CORRECTION : HISTORY_RETAINED;
         out.number = tables_load_ms(record);
         put_for_channel(r, sources, record, out);
     }

@@ -22,5 +22,10 @@ struct fetch {
 
 struct fetch *fetch_open(const struct channel *channel, const struct text *filters, uint32_t count); /* Copies them. */
 void fetch_poll(struct fetch *fetch); /* Starts an attempt if one is due and the channel is ready. Call regularly. */
+/* True while the fetch waits for its next attempt, and no attempt has completed a batch. */
+static inline bool fetch_is_refused(const struct fetch *fetch)
+{
+    return fetch->loader == NULL && fetch->error != NULL && !fetch->has_paused && fetch->records.length == 0;
+}
 struct bytes_buffer fetch_take(struct fetch *fetch); /* Returns fetch.records, which the caller then owns. */
 void fetch_close(struct fetch **owner); /* Cancels and frees *owner, which may be NULL, and sets it to NULL. */

@@ -38,7 +38,6 @@
 #define OWN_POLL_MS 1000u
 #define LIVE_COPY_MS 500u /* How long a late message waits for the copy that the carrier may be about to receive. */
 #define SLICE_BYTES (256u << 10)
-#define COMPARED_INPUTS_MAX 65536u /* Limits how long take_first_batch blocks the thread. */
 
 /* ---- Filters ---- */
 
@@ -193,14 +192,14 @@ static bool step_fetch(struct runner *runner)
     struct retained_fetch *retained = &runner->data->retained;
     struct fetch *fetch = retained->fetch;
     uint64_t now_ms = uv_now(&runner->thread->loop);
-    /* A message that the broker has queued for the carrier may be the same as a fetched one. */
-    bool is_lagging = channel_peer(runner_source(runner)) == NULL ||
-                      (runner->feed->runner->data->health.lag_samples & 1) ||
-                      recovery_is_busy(runner_source(runner->feed->runner));
+    /* A message that the carrier has yet to receive or recover may be the same as a fetched one. */
+    bool is_recovering = recovery_is_busy(runner_source(runner->feed->runner));
+    bool is_lagging = is_recovering || channel_peer(runner_source(runner)) == NULL ||
+                      (runner->feed->runner->data->health.lag_samples & 1);
     if (retained->batch.length == 0 || (is_lagging && !retained->is_first_batch))
         retained->log_at_ms = now_ms + LIVE_COPY_MS;
     if (retained->is_first_batch) {
-        if (fetch->phase == FETCH_FIRST_BATCH) return false;
+        if (fetch->phase == FETCH_FIRST_BATCH || (is_recovering && retained->batch.length == 0)) return false;
         if (retained->batch.length == 0) take_first_batch(runner);
     } else if (retained->batch.length == 0) {
         retained->batch = fetch_take(fetch);
@@ -275,6 +274,7 @@ static void start_fetch(struct runner *runner, bool is_first)
 void own_retained_free(struct own_retained *own)
 {
     topic_set_free(&own->topics);
+    topic_set_free(&own->requested);
     free(own->narrowed_to);
     free(own->trusted);
     *own = (struct own_retained){0};
@@ -399,6 +399,16 @@ bool retained_is_coming(const struct channel *channel, struct text topic)
     bool is_requested = seen->phase == SEEN_RECEIVING ||
                         (seen->phase == SEEN_OPEN && channel->data->retained.cause != SUBSCRIBE_RESUMED_SESSION);
     return is_requested && !is_covered(seen->complete, topic) && !topic_set_has(&seen->topics, topic);
+}
+
+/* A topic that the rule has been reading has no stored message unless the book has an entry. */
+bool retained_is_live(const struct channel *channel, const struct connection_message *message)
+{
+    struct channel_data *data = channel->data;
+    if (!topic_set_add(&data->retained.requested, message->topic)) return true;
+    return data->retained.cause == SUBSCRIBE_EDIT && data->book.status.coverage >= BOOK_LOADING &&
+           is_covered(data->seen[SEEN_MESSAGES].complete, message->topic) &&
+           book_retention(&data->book, message->topic) == RETENTION_NONE;
 }
 
 bool retained_is_outdated(const struct channel *channel, const struct connection_message *message)

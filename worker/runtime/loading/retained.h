@@ -5,6 +5,8 @@
 #include "worker/runtime/loading/seen_topics.h"
 #include "worker/runtime/runner.h"
 
+#define COMPARED_INPUTS_MAX 65536u /* Limits how long a search of the input queue blocks the thread. */
+
 struct fetch;
 
 struct retained_fetch { /* The retained messages that a member requests for itself. */
@@ -24,6 +26,7 @@ struct own_retained { /* The retained messages that a channel's own subscription
     enum subscribe_cause cause;
     struct topic_set topics; /* The topics of those that have arrived since the subscription. */
     uint32_t messages_count;
+    struct topic_set requested; /* The topics of those that the latest request has caused. See retained_is_live. */
     uint32_t silent_ms;
     bool may_repeat; /* The broker may still send the retained messages of a filter that this subscription replaces. */
     /* The seen topics are hashes, so those that an edit stops reading cannot be removed. `narrowed_to` lists the
@@ -42,5 +45,7 @@ void retained_stop(struct runner *runner, uv_close_cb on_closed); /* Cancels the
 void retained_on_subscribe(const struct channel *channel, enum subscribe_cause cause);
 /* True if the channel's own subscription may still deliver the topic's stored message. */
 bool retained_is_coming(const struct channel *channel, struct text topic);
+/* Call once for each message with connection_message.may_be_live. */
+bool retained_is_live(const struct channel *channel, const struct connection_message *message);
 /* True if the channel must skip this retained message of its own subscription. */
 bool retained_is_outdated(const struct channel *channel, const struct connection_message *message);
