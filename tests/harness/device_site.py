@@ -143,7 +143,8 @@ class DeviceSite(Site):
                 found, values = self.values[rule].pop(key, []), wanted[rule].get(key, [])
                 if found != values and key != "sync":
                     wrong.append(f"{rule}, key {key}: expected {values}, found {found}")
-        assert not wrong, "\n".join([f"{len(wrong)} differences", *wrong[:20]])
+        fallbacks = [name for name, version in self.proxy.connects if version != 5]
+        assert not wrong, "\n".join([f"{len(wrong)} differences; MQTT 3.1.1 clients: {fallbacks}", *wrong[:20]])
 
     def loaders(self):
         """Returns the open connections that fetch retained messages."""
