@@ -6,6 +6,7 @@ import collections
 import contextlib
 import itertools
 import threading
+import time
 
 from .broker import Broker
 from .broker_emulator import Emulator
@@ -143,7 +144,7 @@ class DeviceSite(Site):
                 found, values = self.values[rule].pop(key, []), wanted[rule].get(key, [])
                 if found != values and key != "sync":
                     wrong.append(f"{rule}, key {key}: expected {values}, found {found}")
-        fallbacks = [name for name, version in self.proxy.connects if version != 5]
+        fallbacks = [name for name, version in self.proxy.connects if version != 5 and "-probe" not in name]
         assert not wrong, "\n".join([f"{len(wrong)} differences; MQTT 3.1.1 clients: {fallbacks}", *wrong[:20]])
 
     def loaders(self):
@@ -151,8 +152,8 @@ class DeviceSite(Site):
         return [link for link in list(self.proxy.links) if link.client_id.endswith("-load")]
 
     def wait_loads(self):
-        """A load waits 16 s for late messages."""
-        wait_until(lambda: not self.loaders(), 90, "the end of all loads")
+        """A load waits 16 s for late messages. It can reconnect, so one poll without a connection is not enough."""
+        wait_until(lambda: not self.loaders() and not (time.sleep(0.5) or self.loaders()), 90, "the end of all loads")
 
     # ---- Outages. The rules miss the messages at QoS 0 that a test publishes in the `with` block. ----
 

@@ -4,7 +4,7 @@ import os
 import pytest
 
 from tests.harness.cluster import binary
-from tests.harness.device_site import device_site, kill, restart
+from tests.harness.device_site import LONE, STATES, device_site, kill, lost_session, restart
 from tests.harness.guard import check_child_errors  # noqa: F401 (pytest fixture)
 from tests.harness.process import wait_until
 from tests.process.state.devices_test import FAULTS, check_nothing_repeats, check_outage, start_rules
@@ -45,3 +45,20 @@ def test_an_upgrade_replays_nothing_and_later_outages_miss_nothing(tmp_path, sto
             check_outage(site, fault)
         check_nothing_repeats(site, kill)
         assert site.cluster.events_of("state_lost") == []
+
+
+def test_a_session_that_is_lost_during_the_first_fetch_replays_nothing(tmp_path):
+    def state_bytes(**labels):
+        return sum(worker.metric("perun_pipeline_state_bytes", **labels) for worker in site.cluster.workers)
+
+    with device_site(tmp_path, OLD) as site:
+        site.report("stored", 1)
+        site.report("witness", 0)
+        site.start_rules(STATES)
+        site.check({"stored": [1], "witness": [0]})
+        with restart(site):
+            for node in site.cluster.nodes():
+                node.binary = binary()
+        # These rules have no other state than the fetched topics.
+        wait_until(lambda: 0 < state_bytes(pipeline=LONE) < state_bytes(), what="the first messages of both fetches")
+        check_nothing_repeats(site, lost_session)
