@@ -104,6 +104,16 @@ class DeviceSite(Site):
         """Returns a flow of numbered states."""
         return self.flow(lambda device, n: device.publish([(f"state/{key}", {"n": n})], **options), key)
 
+    @contextlib.contextmanager
+    def on_requests(self, action):
+        """Calls action(link, kind, body) between each SUBSCRIBE or UNSUBSCRIBE of a source and its next packet."""
+        previous = self.proxy.after_request
+        self.proxy.after_request = lambda link, *request: link.is_persistent and action(link, *request)
+        try:
+            yield
+        finally:
+            self.proxy.after_request = previous
+
     # ---- Results ----
 
     def unchecked(self, rule):
