@@ -151,3 +151,15 @@ def test_a_link_that_resets_every_second_neither_repeats_nor_starves_inputs(site
         values = site.unchecked(rule).pop("volatile")
         assert values == sorted(set(values)), rule
     site.check({"queued": queued})
+
+
+def test_steady_traffic_on_a_link_with_latency_does_not_starve_the_recovery(site):
+    """Some inputs at QoS 1 are in flight at every moment."""
+    site.start_rules()
+    site.offline("plug")
+    site.check({"plug": ["raised"]})
+    with site.flow(lambda device, _: device.publish([("will/flow", "Online")], qos=1), "flow", interval_s=0.005):
+        with site.outage(lost_session):
+            site.proxy.rules = Rules(latency_s=0.06)
+            site.online("plug")
+        site.check({"plug": ["cleared"]})

@@ -2,10 +2,23 @@
 import pytest
 
 from tests.harness.broker_emulator import Rules
-from tests.harness.device_site import ALARMS, FIRST, LONE, RULES, SECOND, STATES, device_site, kill, output
+from tests.harness.device_site import (
+    ALARMS,
+    FIRST,
+    LONE,
+    RULES,
+    SECOND,
+    STATES,
+    device_site,
+    disconnect,
+    kill,
+    lost_session,
+    output,
+)
 from tests.harness.process import wait_until
 
 EXTRA = 'stream Extra = Other.from(plant, topic: "FILTER").where(topic(1) != "flow")' + output("topic(1)", "n")
+LIVE = 'stream Live = Other.from(plant, topic: "FILTER").where(not is_retained())' + output("topic(1)", "n")
 
 
 @pytest.fixture
@@ -47,6 +60,34 @@ def test_only_stored_messages_are_retained_and_a_reset_delivers_them_again(site)
     site.check()
 
 
+def test_a_reset_of_a_paused_rule_counts_a_retained_message_in_its_backlog_once(site):
+    site.report("stored", 1)
+    site.start_rules(STATES)
+    site.check({"stored": [1]})
+    for rule in LONE, FIRST:
+        site.do("pause", rule)
+    site.report("queued", 1)
+    wait_until(lambda: site.unchecked(SECOND)["queued"], what="the result of the running rule")
+    for action in "reset-state", "resume":
+        for rule in LONE, FIRST:
+            site.do(action, rule)
+    site.check({"stored": [1], "queued": [1]}, second={"queued": [1]})
+
+
+def test_a_reset_during_an_outage_counts_a_changed_state_once(site):
+    """The latency delays the feed's comparison until the reset rule has fetched the same message."""
+    site.start_rules()
+    site.report("changed", 1)
+    site.offline("dead")
+    site.check({"changed": [1], "dead": ["raised"]})
+    with site.outage(disconnect):
+        site.proxy.rules = Rules(latency_s=0.3)
+        site.report("changed", 2)
+        site.api.post(f"pipeline-groups/g/reset-state?wait=0&pipeline={FIRST}", {}).require_success()
+        wait_until(lambda: site.unchecked(FIRST)["dead"], what="the removal of the alarm")
+    site.check({"changed": [2]}, first={"changed": [2], "dead": ["removed", "raised"]})
+
+
 def test_edits_of_a_shared_feed_count_no_retained_message_twice(site):
     site.report("stored", 1)
     site.transmit("other/old", {"n": 1})
@@ -83,6 +124,35 @@ def test_widening_a_filter_loses_and_repeats_no_qos_0_input_of_a_neighbor(site):
             edit(site, SECOND, program(topic_filter))
             site.sync()
     site.check({"flow": sorted(sent * 2)}, second={})
+
+
+def test_a_retained_message_between_the_requests_of_an_edit_is_live(site):
+    def send(*_):
+        site.transmit("in/same", {"n": 1}, qos=1)
+        sent.append(1)
+
+    sent = []
+    site.start_rules(STATES + LIVE.replace("FILTER", "in/same"), [LONE])
+    send()
+    with site.on_requests(send):
+        for topic_filter in "in/+", "in/#", "in/same":
+            edit(site, LONE, STATES + LIVE.replace("FILTER", topic_filter))
+            site.sync()
+    site.sync()
+    assert len(sent) > 3
+    site.check({"same": sent})
+
+
+def test_a_stored_message_is_not_live_if_a_filter_is_widened_after_a_lost_session(site):
+    site.report("button", 1)
+    site.start_rules(STATES.replace("state/+", "state/sync"), [LONE])
+    with lost_session(site):
+        pass
+    site.report("sync", 0)  # A retained message also reaches the new session if it precedes the subscription.
+    site.wait_values("sync")
+    edit(site, LONE, STATES)
+    site.check({"button": [1]})
+    assert "button" in site.stored[LONE]
 
 
 def test_retained_topics_count_towards_the_state_until_they_are_cleared(site):

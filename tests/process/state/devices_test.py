@@ -30,10 +30,15 @@ METER = (
     'stream Used = Meter.from(plant, topic: "meter").aggregate(used: increase(n), strict: increase(n, strict: true))'
     ".where(used > 0)" + output('"used"', "[used, strict]")
 )
+DELTAS = (
+    'stream Summed = Meter.from(plant, topic: "meter").emit(delta: n - prev(n)).aggregate(total: sum(delta))'
+    ".where(total > 0)" + output('"summed"', "total")
+)
 SILENT = 'stream Silent = Beat.from(plant, topic: "beat").alarm(absent: 1s)' + output('"silent"', "transition")
 LAMP_ALARMS = {
     "Debounced": ".debounce(100ms).alarm(when: lit)",
     "Last": ".aggregate(lit: last(lit)).alarm(when: lit)",
+    "Counted": ".aggregate(lit: last(lit), n: count()).alarm(when: lit)",
     "Latest": ".alarm(when: latest(lit))",
     "Delayed": ".alarm(when: lit).delay(100ms)",
 }
@@ -42,17 +47,18 @@ LAMP = (
     + "".join(f"stream {name} = Lamp{form}" + output(f'"{name}"', "transition") for name, form in LAMP_ALARMS.items())
     + ("stream Changed = Lamp.changed(lit)" + output('"changed"', "lit"))
     + ("stream Pressed = Lamp.debounce(100ms).where(lit)" + output('"pressed"', "lit"))
+    + ("stream Count = Lamp.aggregate(lit: last(lit), n: count()).where(not is_retained())" + output('"count"', "n"))
 )
-PROGRAM = STATES + ALARMS + LOOKUP + METER + SILENT + LAMP
+PROGRAM = STATES + ALARMS + LOOKUP + METER + DELTAS + SILENT + LAMP
 
 
 def lamp_results(is_lit):
     return dict.fromkeys(LAMP_ALARMS, ["raised" if is_lit else "cleared"]) | {"changed": [is_lit]}
 
 
-def switch_lamp(site, is_lit):
+def switch_lamp(site, is_lit, count):
     site.transmit("lamp", {"lit": is_lit})
-    site.check(lamp_results(is_lit) | {"pressed": [True] * is_lit})
+    site.check(lamp_results(is_lit) | {"pressed": [True] * is_lit, "count": [count]})
 
 
 def set_limit(site, key, high):
@@ -134,16 +140,16 @@ def test_an_older_save_of_the_broker_changes_alarms_but_books_no_reset(site):
     site.transmit("meter", {"n": 3}, {"n": 4})
     site.report("button", 1)
     site.offline("saved", qos=0)
-    site.check({"used": [[1, 1]], "button": [1], "saved": ["raised"]})
-    switch_lamp(site, True)
+    site.check({"used": [[1, 1]], "summed": [1], "button": [1], "saved": ["raised"]})
+    switch_lamp(site, True, count=1)
     with site.outage(broker_restart):
         saved = site.broker.saved.read_bytes()
     site.check()
     site.transmit("meter", {"n": 5}, {"n": 6})
     site.report("button", 2)
     site.online("saved")
-    site.check({"used": [[2, 2], [3, 3]], "button": [2], "saved": ["cleared"]})
-    switch_lamp(site, False)
+    site.check({"used": [[2, 2], [3, 3]], "summed": [2, 3], "button": [2], "saved": ["cleared"]})
+    switch_lamp(site, False, count=2)
 
     with site.outage(disconnect):
         site.broker.process.kill()
@@ -151,11 +157,12 @@ def test_an_older_save_of_the_broker_changes_alarms_but_books_no_reset(site):
         site.broker.start()
     site.check({"saved": ["raised"]} | lamp_results(True))
     site.transmit("meter", {"n": 7})
-    site.check({"used": [[4, 4]]})
+    site.check({"used": [[4, 4]], "summed": [4]})
 
     with site.outage(restart):  # The device itself returns to an earlier state.
         site.transmit("lamp", {"lit": False})
     site.check(lamp_results(False))
+    switch_lamp(site, True, count=3)
 
 
 def test_a_restart_of_a_busy_site_clears_alarms_but_revives_no_silent_device_or_expired_row(site):
@@ -221,6 +228,17 @@ def test_a_message_that_was_deleted_during_the_outage_deletes_only_its_row(site)
     wait_limit(site, "deleted", None)
     assert look_up(site, "fixed") == [1] * len(site.rules)
     site.check()
+
+
+def test_a_lost_session_does_not_replace_a_row_with_an_outdated_retained_message(site):
+    set_limit(site, "outdated", 1)
+    site.transmit("limit/outdated", {"id": "outdated", "high": 2}, retain=False)
+    wait_limit(site, "outdated", 2)
+    with site.outage(lost_session):
+        set_limit(site, "reloaded", 1)
+    site.check()
+    wait_limit(site, "reloaded", 1)
+    assert look_up(site, "outdated") == [2] * len(site.rules)
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
