@@ -3,6 +3,7 @@ import os
 
 import pytest
 
+from tests.harness.broker_emulator import UNSUBSCRIBE
 from tests.harness.cluster import binary
 from tests.harness.device_site import LONE, STATES, device_site, kill, lost_session, restart
 from tests.harness.guard import check_child_errors  # noqa: F401 (pytest fixture)
@@ -62,3 +63,30 @@ def test_a_session_that_is_lost_during_the_first_fetch_replays_nothing(tmp_path)
         # These rules have no other state than the fetched topics.
         wait_until(lambda: 0 < state_bytes(pipeline=LONE) < state_bytes(), what="the first messages of both fetches")
         check_nothing_repeats(site, lost_session)
+
+
+@pytest.mark.parametrize("step", range(1, 7))
+def test_a_link_reset_during_the_renewal_repeats_no_input_and_leaves_no_alias(tmp_path, step):
+    """The renewal has six requests. An input follows each request, and the link is reset after the one at `step`."""
+
+    def on_request(link, kind, body):
+        sent.append(len(sent))
+        site.report("traffic", sent[-1], qos=1)
+        is_alias = b"$share/" in body
+        if is_alias or requests:
+            requests.append((kind, is_alias))
+        if len(requests) == step:
+            link.end("reset", b"")
+
+    sent, requests = [], []
+    with device_site(tmp_path, OLD) as site:
+        site.start_rules(STATES, [LONE])
+        site.sync()
+        with site.on_requests(on_request):
+            with restart(site):
+                for node in site.cluster.nodes():
+                    node.binary = binary()
+            wait_until(lambda: (UNSUBSCRIBE, True) in requests[step:], what="the removal of the alias")
+            site.sync()
+        site.sync()
+        site.check({"traffic": sent})
