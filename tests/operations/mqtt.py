@@ -154,7 +154,9 @@ class BrokerSession(Session):
 
 
 class Broker:
-    """A broker with persistent sessions. The only wildcard is a final `+`. Messages on out/... go to `on_output`."""
+    """A broker with persistent sessions. The only wildcard is a final `+`. Messages on out/... go to `on_output`.
+
+    The group of a shared subscription must have only one member."""
 
     def __init__(self, send, close, on_output, password):
         self.send, self.close, self.on_output, self.password = send, close, on_output, password
@@ -169,11 +171,11 @@ class Broker:
             return
         if is_retained:
             self.retained[message.topic] = message
-        for topic_filter in filters_of(message.topic):
-            for session in self.sessions.values():
-                if topic_filter in session.subscriptions:
-                    keeps_flag = session.subscriptions[topic_filter][0] & RETAIN_AS_PUBLISHED != 0
-                    session.forward(topic_filter, message, is_retained and keeps_flag)
+        filters = filters_of(message.topic)
+        for session in self.sessions.values():
+            for name, (options, _) in session.subscriptions.items():
+                if (name.split("/", 2)[2] if name.startswith("$share/") else name) in filters:
+                    session.forward(name, message, is_retained and options & RETAIN_AS_PUBLISHED != 0)
 
     def flush(self):
         for stream, session in self.connected.items():
