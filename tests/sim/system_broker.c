@@ -171,7 +171,7 @@ static void client_end(void *self)
 static void on_connect(struct client *client, struct bytes body)
 {
     struct system_broker *b = client->broker;
-    bool is_clean = (body.data[7] & 2) != 0; /* Only reachability probes connect with Clean Start. */
+    bool is_clean = (body.data[7] & 2) != 0; /* Only probes and fetches connect with Clean Start. */
     send_bytes(client, (uint8_t[]){MQTT_CONNACK << 4, 6, !is_clean && b->has_session, 0, 3, 0x21, 0, WINDOW}, 8);
     if (is_clean) return;
     sim_trace(wire_sim(), "broker", "%s connects", client->stream->peer->actor->name);
@@ -245,6 +245,8 @@ static void on_packet(struct client *client, const struct mqtt_frame *frame, str
         on_publish(b, &publish);
     else if (type == MQTT_SUBSCRIBE)
         send_bytes(client, (uint8_t[]){MQTT_SUBACK << 4, 4, body.data[0], body.data[1], 0, 1}, 6);
+    else if (type == MQTT_UNSUBSCRIBE && client != b->holder) /* Part of a fetch of retained messages. */
+        send_bytes(client, (uint8_t[]){MQTT_UNSUBACK << 4, 4, body.data[0], body.data[1], 0, 0x11}, 6);
     else if (type == MQTT_PINGREQ)
         send_bytes(client, (uint8_t[]){MQTT_PINGRESP << 4, 0}, 2);
     else
