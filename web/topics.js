@@ -1,7 +1,7 @@
 // Topics screen. Browses the topics and payloads of a broker, and passes them to the editor as test events.
 import { html, icon, render, ago, clock, plural, options, link, debounced, $ } from './dom.js';
 import { get } from './api.js';
-import { state } from './store.js';
+import { loadConnectors, state } from './store.js';
 import { BROWSABLE, fieldsOf, isSparkplug, overlaps, payloadText, sample, toEvents } from './samples.js';
 import { retainedTag, topicTree } from './topic_tree.js';
 
@@ -168,7 +168,7 @@ export function mount(root, [connector, filter]) {
     no messages away from pipelines.</p><div id="browser"></div>`,
   );
   const body = $('#browser');
-  const show = ({ types }) => {
+  const show = ([{ types }]) => {
     if (!body.isConnected) return;
     const isSource = c => types.some(t => t.name === c.connector_type && t.source) && kindOf(c.name),
       sources = state.connectors.filter(isSource).map(c => c.name),
@@ -180,5 +180,8 @@ export function mount(root, [connector, filter]) {
         html`<p class="placeholder">No broker is connected yet.<a class="button main" href="#/c">New connector</a></p>`,
       );
   };
-  get('/connector-types').then(show, e => render(body, html`<p class="reason">${e.message}</p>`));
+  // The sources are chosen once, so they must include a connector whose event has not arrived yet.
+  Promise.all([get('/connector-types'), loadConnectors()]).then(show, e =>
+    render(body, html`<p class="reason">${e.message}</p>`),
+  );
 }
