@@ -47,6 +47,7 @@ MUST_CHECK int worker_node_open(struct worker_node *node);
 void worker_node_free(struct worker_node *node);
 /* node_work.c */
 struct agent_work node_work(struct worker_node *node);
+void node_on_withdrawal(void *self);
 void node_on_state(void *self, const struct run_report *report, bool needs_confirm);
 /* node_downloads.c */
 void node_download_share(void *self, const char *pipeline_id, const char *url);

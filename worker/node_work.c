@@ -47,6 +47,11 @@ static void on_release_copy(void *self, const struct run_copy *copy)
     host_release_copy(node->host, copy);
 }
 
+static void on_withdrawals_recorded(void *self UNUSED, uint64_t withdrawals)
+{
+    host_on_withdrawals_recorded(withdrawals);
+}
+
 static void on_link(void *self, bool is_up)
 {
     struct worker_node *node = self;
@@ -154,6 +159,7 @@ static void on_fill_heartbeat(void *self, struct arena *arena, struct wire_heart
     host_each(node->host, add_pipeline_metrics, &f);
     heartbeat->events_processed = host_totals(node->host).events_in;
     heartbeat->pipelines_running = host_running_count(node->host);
+    heartbeat->withdrawals = host_withdrawals();
     heartbeat->pipelines = f.pipelines;
     heartbeat->pipelines_count = f.count;
     heartbeat->conditions_count = host_list_conditions(node->host, arena, &heartbeat->conditions);
@@ -169,7 +175,8 @@ struct agent_work node_work(struct worker_node *node)
                                .drain = on_drain,
                                .stop = on_stop,
                                .release_copy = on_release_copy,
-                               .set_link = on_link,
+                               .on_withdrawals_recorded = on_withdrawals_recorded,
+ .set_link = on_link,
                                .reset_epochs = on_reset_epochs,
                                .has_primary = on_has_primary,
                                .fill_heartbeat = on_fill_heartbeat,
@@ -218,6 +225,12 @@ struct worker_backend node_backend(struct worker_node *node)
 }
 
 /* ---- Pipeline status changes ---- */
+void node_on_withdrawal(void *self)
+{
+    struct worker_node *node = self;
+    if (node->agent != NULL) agent_send_heartbeat(node->agent);
+}
+
 void node_on_state(void *self, const struct run_report *report, bool needs_confirm)
 {
     struct worker_node *node = self;

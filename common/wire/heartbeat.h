@@ -56,6 +56,10 @@ struct wire_heartbeat {
     uint32_t copies_count;
     const struct condition_report *conditions;
     uint32_t conditions_count;
+    /* Increases whenever the disk starts or ceases to lack the fact that a journal is no longer synced. While the number
+     * is odd, a power failure can therefore leave journals that pass for complete. */
+    uint64_t withdrawals;
+    uint64_t boot; /* See wire_identity. Sent with `withdrawals`. */
     /* The remaining fields are used only over REST. */
     uint64_t incarnation; /* 0 if not provided. */
     uint32_t format; /* See wire_identity.format. */
@@ -79,6 +83,7 @@ static inline bool wire_memory_is_low(uint64_t used_bytes, uint64_t limit_bytes)
 struct wire_released { /* The listed copies that the worker must delete, unless it has held them again since. */
     const struct run_copy *copies;
     uint32_t copies_count;
+    uint64_t withdrawals; /* The value of wire_heartbeat.withdrawals that the coordinators have committed. */
 };
 
 struct wire_heartbeat_response { /* Response to a REST heartbeat. */

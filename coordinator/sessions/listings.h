@@ -17,3 +17,6 @@ void listings_each_awaited(const struct control *control, void (*visit)(void *ar
 /* Returns a CONDITIONS_REPORTED command, which the caller owns, or NULL if no listed condition must be committed. */
 struct command *listings_conditions(const struct control *control, const struct worker *worker,
                                     const struct wire_heartbeat *heartbeat, uint32_t node);
+/* Returns a SYNC_WITHDRAWN command, which the caller owns, or NULL if the heartbeat has no new value. */
+struct command *listings_withdrawals(const struct control *control, const struct worker *worker,
+                                     const struct wire_heartbeat *heartbeat, uint32_t node);

@@ -85,6 +85,7 @@ struct session_event { /* All pointers are borrowed for the duration of session_
     X(DRAIN, "drain") /* Unsubscribe, drain the broker session, then pass INSTANCE (pipeline_id, epoch). */ \
     X(END, "end") /* Stop an instance, then pass INSTANCE (pipeline_id, epoch, is_undeployed). */ \
     X(RELEASE, "release") /* Delete a copy of a pipeline's state (copy). */ \
+    X(RECORDED, "recorded") /* Pass on wire_released.withdrawals (epoch). */ \
     X(FORGET_EPOCHS, "forget-epochs") /* Discard all epochs, because the cluster id has changed. */ \
     X(LINK_UP, "link-up") /* A coordinator is reachable. */ \
     X(LINK_DOWN, "link-down") /* No coordinator is reachable. */ \

@@ -71,6 +71,7 @@ struct primary {
     size_t state_offset;
     bool has_permit; /* This transfer is counted in data_thread.large_snapshots. */
     bool is_refusal_logged;
+    uint64_t unsynced_until_ms; /* Loop time. UINT64_MAX while the acknowledgements have INPUT_UNSYNCED. */
 };
 
 static void connect_to_standby(struct primary *p);
@@ -131,6 +132,12 @@ uint64_t primary_standby_epoch(const struct replication *replication)
 const char *primary_sync_problem(const struct replication *replication)
 {
     return replication->primary == NULL ? NULL : replication->primary->sync_problem;
+}
+
+bool primary_has_unsynced_standby(const struct replication *replication)
+{
+    const struct primary *p = replication->primary;
+    return p != NULL && p->phase == REPLICATION_IN_SYNC && uv_now(p->timer.loop) < p->unsynced_until_ms;
 }
 
 void primary_report_committed(const struct replication *replication)
@@ -355,6 +362,12 @@ static void read_acks(struct primary *p, struct bytes bytes)
     uint64_t acked;
     memcpy(&acked, p->in.data + whole - sizeof acked, sizeof acked);
     bytes_buffer_consume(&p->in, whole);
+    if (acked != INPUT_DIVERGED && (acked & INPUT_UNSYNCED) != 0) {
+        acked -= INPUT_UNSYNCED;
+        p->unsynced_until_ms = UINT64_MAX;
+    } else if (p->unsynced_until_ms == UINT64_MAX) {
+        p->unsynced_until_ms = uv_now(p->timer.loop) + FALLBACK_HOLD_MS;
+    }
     if (acked > p->sent || acked < p->acked) {
         on_diverged(p, acked == INPUT_DIVERGED ? "the standby's outputs differ from the primary's"
                                                : "the standby sent an invalid acknowledgement");

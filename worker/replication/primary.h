@@ -37,6 +37,7 @@ uint64_t primary_target_epoch(const struct replication *replication); /* 0 witho
 const char *primary_sync_problem(const struct replication *replication);
 /* Returns the cause of the latest dropout while standbys keep dropping out, and otherwise NULL. Borrowed. */
 const char *primary_dropout_cause(const struct replication *replication);
+bool primary_has_unsynced_standby(const struct replication *replication); /* See struct fallback. */
 bool primary_has_unacked(const struct replication *replication); /* True if an acknowledgement is expected. */
 /* True if the primary should wait for its standby, which has applied fewer than `records` or has too much left to read.
  */

@@ -69,6 +69,14 @@ void replication_on_synced(struct replication *replication)
     replication_notify(replication, PRIMARY_ACKED);
 }
 
+void replication_hurry(struct replication *replication, uint64_t commit_ms)
+{
+    if (primary_awaits_standby(replication))
+        primary_replicate(replication, &(struct input_record){.kind = INPUT_PING, .number = commit_ms});
+    journal_hurry(replication, commit_ms);
+    replication_end_group(replication);
+}
+
 void replication_stop_grouping(struct replication *replication)
 {
     if (replication->grouping == GROUPING_ON) replication->grouping = GROUPING_OFF;

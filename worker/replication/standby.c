@@ -52,6 +52,7 @@ static int apply_record(struct replication *replication, const struct input_reco
 {
     if (replication->standby->applied == 0 && record->kind != INPUT_STATE && record->kind != INPUT_PROGRAM)
         return ERR_PROTOCOL;
+    if (record->kind == INPUT_PING && record->number != 0) journal_hurry(replication, record->number);
     if (record->kind == INPUT_HASH) return apply_hash(replication, record, why);
     return replication->events->apply(replication->self, record, why);
 }

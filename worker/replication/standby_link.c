@@ -15,6 +15,7 @@ struct standby_link {
     struct net_stream *tcp; /* NULL while disconnected. The engine keeps its state for a possible takeover. */
     _Atomic bool is_connected; /* True if `tcp` is set. Read by other threads. */
     struct bytes_buffer snapshot; /* Buffers received data until the snapshot record is complete. */
+    bool takes_flags; /* The primary knows INPUT_UNSYNCED. */
     uint64_t applied;
     int rc;
     struct text_builder why;
@@ -65,7 +66,8 @@ static void send_ack(struct standby_link *link)
     if (link->rc == 0 && link->replication->is_journal_stalled) link->rc = ERR_IO;
     if (link->rc == 0 && refuse_if_full(link)) return;
     if (link->rc == 0) {
-        if (!journal_is_syncing(link->replication)) send_number(link, link->applied);
+        bool is_unsynced = link->takes_flags && link->replication->fallback.is_active;
+        if (!journal_is_syncing(link->replication)) send_number(link, link->applied | (is_unsynced ? INPUT_UNSYNCED : 0));
         return;
     }
     if (link->rc == ERR_IO)
@@ -137,7 +139,7 @@ static void receive_snapshot(struct standby_link *link, struct bytes bytes)
     if (refuse_if_full(link) || found == INPUT_INCOMPLETE) return;
     /* In sync mode, the syncs of many new standbys would delay the thread's pipelines. */
     if (all.length + link->replication->buffer.disk_bytes >= SNAPSHOT_INLINE_BYTES ||
-        link->replication->is_state_synced) {
+        link->replication->sync_mode != SYNC_LAZY) {
         link->is_reading = true;
         net_stream_pause(link->tcp);
         INVARIANT(uv_queue_work(&link->replication->thread->loop, &link->work, on_read, on_read_done) == 0);
@@ -190,6 +192,7 @@ void standby_link_accept(struct standby_link *link, struct net_detached_stream t
         net_detached_stream_close(tunnel);
         return;
     }
+    link->takes_flags = strcmp(protocol, REPLICATION_PROTOCOL) == 0;
     link->applied = 0;
     link->rc = 0;
     text_builder_clear(&link->why);

@@ -329,6 +329,9 @@ int apply_group_paused(struct change *change, const struct command_group_paused 
 int apply_state_reset(struct change *change, const struct command_state_reset *cmd);
 int apply_assigned(struct change *change, const struct command_assigned *cmd);
 int apply_reported(struct change *change, const struct command_reported *cmd);
+int apply_sync_withdrawn(struct change *change, const struct command_sync_withdrawn *cmd);
+/* Call when a worker joins as a new process. Ends the roles of the copies that a power failure may have outdated. */
+void copies_on_restart(struct change *change, struct worker *worker, uint64_t boot);
 int apply_copies_listed(struct change *change, const struct command_copies_listed *cmd);
 int apply_state_awaited(struct change *change, const struct command_state_awaited *cmd);
 int apply_step_expired(struct change *change, const struct command_step_expired *cmd);

@@ -33,6 +33,8 @@ struct sync_batch { /* See worker/replication/sync_batch.h. All times are loop t
     /* The longest duration in a series of batches that took at least SYNC_SLOW_MS. The series ends at slow_until_ms,
      * after SYNC_SLOW_HOLD_MS without such a batch. */
     uint64_t slow_ms, slow_until_ms;
+    void (*announce)(void *self); /* Makes the worker send timed_sync_withdrawals to the coordinators now. */
+    void *self;
 };
 
 struct data_thread {

@@ -130,6 +130,7 @@ static void unmute(const struct channel *channel, uint64_t connections)
 static void release_ack(struct channel *channel, const struct deferred *action)
 {
     channel->data->window.unacked -= action->number != ACK_NONE;
+    channel->data->window.released += action->number != ACK_NONE;
     if (channel->data->connection == NULL) return; /* A retired channel can close first. */
     if (action->kind == DEFERRED_DUPLICATE_ACK)
         channel_acknowledge_duplicate(channel, action->number);
