@@ -242,7 +242,8 @@ def test_queue_of_a_removed_address_reaches_only_the_stream_that_moved(topic, ad
         assert sink.seen("out") == sink.seen("y") == set(range(10))
 
 
-def test_identical_inputs_count_once_while_a_filter_is_widened_and_narrowed():
+@pytest.mark.parametrize("window", [{}, {"inflight": "2"}], ids=["open window", "full window"])
+def test_identical_inputs_count_once_while_a_filter_is_widened_and_narrowed(window):
     with Cluster(coordinators=1, workers=1, worker_flags=["--no-broker-stats"]) as cluster:
         bridge, device, sent = Bridge(cluster.broker.port).open(), new_client("device"), []
         device.connect("127.0.0.1", cluster.broker.port)
@@ -263,7 +264,7 @@ def test_identical_inputs_count_once_while_a_filter_is_widened_and_narrowed():
             return data[unsubscribe.start() :]
 
         bridge.to_target = publish_before_unsubscribe
-        cluster.add_mqtt_connector(port=str(bridge.port))
+        cluster.add_mqtt_connector(port=str(bridge.port), **window)
         deploy(cluster, COUNT)
         sink = Sink(cluster.broker.port, ["out"])
         for topic in "in/#", "in/0", "+/0":

@@ -14,6 +14,10 @@ struct replaced_filters { /* A zeroed struct is empty. */
     uint32_t count;
     uint64_t discarded_hash, discarded_position; /* The last message that was discarded. */
     uint32_t discarded_count; /* The length of the run of equal copies that it ends. */
+    struct kept_run { /* The copies with QoS 0 that were kept from a run, less the later messages that they replaced. */
+        uint64_t hash, count;
+    } * kept; /* A ring, or NULL. */
+    uint64_t kept_runs, kept_position; /* The number of runs so far, and the last message that was kept. */
 };
 
 /* Adds an old filter, in the order of the UNSUBSCRIBE packets. `position` is that of the last inspected message. */
