@@ -205,6 +205,11 @@ def unsynced(sizes):
     return summary("unsynced", steady_samples(sizes["rounds"], {"PERUN_STATE_SYNC": "false"}))
 
 
+def auto(sizes: dict[str, float]) -> list[dict[str, object]]:
+    """The variable selects the default of `perun worker`."""
+    return summary("auto", steady_samples(sizes["rounds"], {"PERUN_STATE_SYNC": "auto"}))
+
+
 def small(sizes):
     """A full run lasts for one average per sensor."""
     if not has_loop_devices():
@@ -320,4 +325,6 @@ def takeover(sizes):
 
 
 def run(quick, only=None):
-    return run_parts([steady, unsynced, small, idle, slow_alarms, slow_input, takeover], only, QUICK if quick else FULL)
+    return run_parts(
+        [steady, unsynced, auto, small, idle, slow_alarms, slow_input, takeover], only, QUICK if quick else FULL
+    )

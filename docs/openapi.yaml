@@ -1535,7 +1535,7 @@ schemas:
     describe:
       disk: >-
         `lazy` syncs state to disk once per second, `sync` before outputs are published, and `off` keeps it in memory.
-        The default is the worker's `--state-sync`.
+        The default is the worker's `--state-sync`, which is like `sync` while the disk keeps up.
       wait: >-
         Limits the [wait for state](../../operations/cluster.md#wait-for-state): seconds, a duration such as `10m`, or
         `forever`.

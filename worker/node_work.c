@@ -176,7 +176,7 @@ struct agent_work node_work(struct worker_node *node)
                                .stop = on_stop,
                                .release_copy = on_release_copy,
                                .on_withdrawals_recorded = on_withdrawals_recorded,
- .set_link = on_link,
+                               .set_link = on_link,
                                .reset_epochs = on_reset_epochs,
                                .has_primary = on_has_primary,
                                .fill_heartbeat = on_fill_heartbeat,

@@ -56,8 +56,8 @@ struct wire_heartbeat {
     uint32_t copies_count;
     const struct condition_report *conditions;
     uint32_t conditions_count;
-    /* Increases whenever the disk starts or ceases to lack the fact that a journal is no longer synced. While the number
-     * is odd, a power failure can therefore leave journals that pass for complete. */
+    /* Increases whenever the disk starts or ceases to lack the fact that a journal is no longer synced. While the
+     * number is odd, a power failure can therefore leave journals that pass for complete. */
     uint64_t withdrawals;
     uint64_t boot; /* See wire_identity. Sent with `withdrawals`. */
     /* The remaining fields are used only over REST. */

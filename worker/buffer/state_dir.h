@@ -15,7 +15,7 @@ bool state_dir_describe_move(struct text_builder *out);
 const char *state_dir_follow(const char *path);
 
 enum sync_mode { /* When a journal in the state directory is synced. */
-    SYNC_LAZY, /* Periodically. */
-    SYNC_AUTO, /* Before each commit while the disk keeps up, and otherwise periodically. */
-    SYNC_ALWAYS, /* Before each commit. A slow or failing disk holds up the pipeline. */
+                 SYNC_LAZY, /* Periodically. */
+                 SYNC_AUTO, /* Before each commit while the disk keeps up, and otherwise periodically. */
+                 SYNC_ALWAYS, /* Before each commit. A slow or failing disk holds up the pipeline. */
 };

@@ -67,7 +67,8 @@ static void send_ack(struct standby_link *link)
     if (link->rc == 0 && refuse_if_full(link)) return;
     if (link->rc == 0) {
         bool is_unsynced = link->takes_flags && link->replication->fallback.is_active;
-        if (!journal_is_syncing(link->replication)) send_number(link, link->applied | (is_unsynced ? INPUT_UNSYNCED : 0));
+        if (!journal_is_syncing(link->replication))
+            send_number(link, link->applied | (is_unsynced ? INPUT_UNSYNCED : 0));
         return;
     }
     if (link->rc == ERR_IO)

@@ -74,7 +74,7 @@ def test_a_sync_covers_more_than_one_read(site):
 
 def test_a_hung_lazy_sync_is_only_reported(tmp_path):
     flags, later = ["--ping-misses", "1000"], tmp_path / "later"  # The workers stay connected when a minute is skipped.
-    cluster = Cluster(coordinators=1, workers=2, worker_flags=flags, coordinator_flags=flags)
+    cluster = Cluster(coordinators=1, workers=2, worker_flags=[*flags, "--state-sync=false"], coordinator_flags=flags)
     disks = [HungDisk(worker, skipped_time(later, 58)) for worker in cluster.workers]
     cause = "a sync of the journal has not completed for over a minute"
 

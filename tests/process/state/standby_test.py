@@ -38,6 +38,7 @@ from tests.harness.stateful import (
     with_state_dirs,
 )
 
+LAZY = ["--state-sync=false"]
 KILLS = int(os.environ.get("PERUN_KILLS", "4"))
 
 
@@ -444,8 +445,8 @@ def test_power_failure_after_an_edit_reports_no_loss(tmp_path):
 
 @pytest.mark.parametrize(
     "flags, disk, cuts",
-    [(["--state-sync"], None, KILLS), ([], None, KILLS), ([], "sync", 1), (["--state-sync"], "lazy", 1)],
-    ids=["synced", "not synced", "synced by the pipeline", "not synced by the pipeline"],
+    [([], None, KILLS), (["--state-sync"], None, 1), (LAZY, None, KILLS), (LAZY, "sync", 1), ([], "lazy", 1)],
+    ids=["default", "synced", "not synced", "synced by the pipeline", "not synced by the pipeline"],
 )
 def test_power_failure_loses_state_only_without_sync(tmp_path, flags, disk, cuts):
     """The only worker loses its unsynced journal data. Without sync, every power failure must be reported as a state
@@ -470,7 +471,7 @@ def test_power_failure_loses_state_only_without_sync(tmp_path, flags, disk, cuts
             )
         expected = finish(source, results)
         # Check this last, because a loss is reported only after the pipeline has restarted.
-        is_synced = disk == "sync" or (flags and not disk)
+        is_synced = disk == "sync" or (flags != LAZY and not disk)
         lost = [e["why"] for e in cluster.wait_events("state_lost", 0 if is_synced else cuts)]
         if is_synced:
             assert differences(deduplicated(results.results), expected) == [] and lost == []

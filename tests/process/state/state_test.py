@@ -143,7 +143,7 @@ def test_acknowledged_result_is_not_republished_after_a_crash(tmp_path):
 
 def test_result_is_published_only_after_its_input_is_synced(tmp_path):
     sync_ms = 300
-    with Single(tmp_path, slow_disk(sync_ms), ["--state-sync"]) as single:
+    with Single(tmp_path, slow_disk(sync_ms)) as single:
         results, source = Results(single.broker.port), Source(single.broker.port, ["in/0"])
         for number in range(1, 4):
             source.publish(4).wait_acked()
@@ -197,7 +197,7 @@ def corrupt(journal):
     ],
 )
 def test_journal_damage_is_logged(tmp_path, damage, why):
-    with Single(tmp_path) as single:
+    with Single(tmp_path, flags=["--state-sync=false"]) as single:
         results, source = Results(single.broker.port), Source(single.broker.port, ["in/0"])
         source.publish(10).close()
         assert results.wait_distinct(2)
@@ -211,7 +211,7 @@ def test_journal_damage_is_logged(tmp_path, damage, why):
         results.close()
 
 
-@pytest.mark.parametrize("flags", [[], ["--state-sync"]])
+@pytest.mark.parametrize("flags", [[], ["--state-sync=false"]])
 def test_zeroed_tail_is_reported_and_set_aside_after_a_power_cut(tmp_path, flags):
     with Single(tmp_path, flags=flags) as single:
         Source(single.broker.port, ["in/0"]).publish(10).close()

@@ -71,6 +71,26 @@ TEST(a_window_counts_as_full_only_at_its_peak)
     CHECK(window.full_ms == 10);
 }
 
+static uint64_t commit(struct source_window *window, uint32_t inputs, uint64_t now_ms)
+{
+    struct commit_group group = {0};
+    for (uint32_t i = 0; i < inputs; i++) commit_group_add_input(&group, window, now_ms);
+    window->released = window->unacked;
+    window->unacked = 0;
+    return source_window_on_committed(window, now_ms);
+}
+
+TEST(only_a_window_that_stays_full_reports_its_commit_time)
+{
+    struct source_window limited = {0}, steady = {0}, growing = {0};
+    CHECK(commit(&limited, 20, 0) + commit(&limited, 20, 100) + commit(&limited, 0, 150) == 0);
+    CHECK_INT(commit(&limited, 20, 200), 100);
+    for (uint32_t i = 0; i < 30; i++) {
+        CHECK_INT(commit(&steady, 50 - (i % 3 == 2), i * 100), 0);
+        CHECK_INT(commit(&growing, 50 + i, i * 100), 0);
+    }
+}
+
 TEST(groups_have_16_inputs_if_the_window_allows_it)
 {
     struct scene s = {0};
