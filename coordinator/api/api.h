@@ -25,6 +25,7 @@ struct api_options {
     const char *data_dir; /* Borrowed. NULL if the Raft log is stored in memory only. */
     const char *file_record; /* Borrowed. The path for file_conditions.h, or NULL. */
     const char *files_key; /* Borrowed. See coordinator_options. May be NULL. */
+    bool is_private; /* Without keys, only the owner may use the API. See http_request_check_owner. */
     uint64_t rate_limit; /* Writes per second and client address, or 0 for no limit. */
     struct site_policy sites; /* The allowed hosts and origins from the configuration. */
     uint64_t seed;
@@ -35,6 +36,7 @@ struct api {
     struct metrics *metrics;
     struct ws_hub *hub; /* Borrowed. Set by the node after it creates the hub. */
     const char *data_dir, *file_record, *files_key;
+    bool is_private;
     struct rate_limit rate_limit;
     /* Each operator key has a token bucket of audit lines. Maps the key's name to an owned uint64_t, the monotonic time
      * at which its bucket is full again. */

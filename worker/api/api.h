@@ -15,7 +15,8 @@ struct worker_api;
 struct worker_api_options {
     const char *worker_id; /* Copied. */
     const char *api_key; /* Copied. NULL or "" disables authentication. */
-    bool is_in_site; /* Set by `perun run`. The worker has a token even without a key, for the audit log. */
+    /* Set by `perun run`. Without a key, the API then answers only its owner, and has a token for the audit log. */
+    bool is_in_site;
     struct site_policy sites; /* has_keys is derived from api_key */
     uint64_t rate_limit; /* Injection requests per second for each client address. 0 disables the limit. */
     struct metrics *metrics; /* Borrowed until worker_api_free. */
