@@ -6,6 +6,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "cli/client/discovery.h"
 #include "cli/core/commands.h"
 #include "cli/core/input.h"
 #include "cli/core/variables.h"
@@ -22,6 +23,7 @@ static const struct option option_rows[] = {
 
 struct starter_file {
     const char *name, *content;
+    bool has_secret;
 };
 
 static const char connectors_head[] =
@@ -67,19 +69,23 @@ static bool write_file(const char *folder, struct starter_file file)
         printf("kept %s; add this line to it: %s", text_builder_cstr(&path), file.content);
         return true;
     }
-    int fd = open(text_builder_cstr(&path), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0666);
+    int fd = open(text_builder_cstr(&path), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, file.has_secret ? 0600 : 0666);
+    if (fd >= 0 && file.has_secret) discovery_share_with_service(text_builder_cstr(&path), fd);
     bool is_written = fd >= 0 && file_write(fd, file.content, strlen(file.content)) && close(fd) == 0;
     if (is_written)
-        printf("created %s\n", text_builder_cstr(&path));
+        printf("created %s%s\n", text_builder_cstr(&path),
+               file.has_secret ? " (private, because it has a secret)" : "");
     else
         fprintf(stderr, "perun init: cannot write %s: %s\n", text_builder_cstr(&path), strerror(errno));
     return is_written;
 }
 
-static int write_folder(const char *folder, const char *connectors)
+static int write_folder(const char *folder, const char *connectors, bool has_secret)
 {
-    const struct starter_file files[] = {
-        {"connectors.yaml", connectors}, {"too-hot.vpl", rule}, {"too-hot.evt", events}, {"too-hot.out", outputs}};
+    const struct starter_file files[] = {{"connectors.yaml", connectors, has_secret},
+                                         {"too-hot.vpl", rule, false},
+                                         {"too-hot.evt", events, false},
+                                         {"too-hot.out", outputs, false}};
     for (size_t i = 0; i < ARRAY_COUNT(files); i++) {
         OWNED(text_builder) path = {0};
         if (!path_exists(folder, files[i].name, &path)) continue;
@@ -93,7 +99,7 @@ static int write_folder(const char *folder, const char *connectors)
     }
     for (size_t i = 0; i < ARRAY_COUNT(files); i++)
         if (!write_file(folder, files[i])) return EXIT_FAILED;
-    if (!write_file(folder, (struct starter_file){".gitignore", ".perun/\n"})) return EXIT_FAILED;
+    if (!write_file(folder, (struct starter_file){".gitignore", ".perun/\n", false})) return EXIT_FAILED;
     printf("\nTest the rule: perun test %s\nRun it:        perun run %s --watch\n", folder, folder);
     puts("Add your own:  see docs/getting-started/language.md");
     return EXIT_OK;
@@ -123,7 +129,7 @@ static int init(const char *folder, const char *broker)
     variables_append_escaped(&escaped, text_builder_view(&url));
     json_append_text(&connectors, text_builder_view(&escaped));
     text_append_char(&connectors, '\n');
-    return write_folder(folder, text_builder_cstr(&connectors));
+    return write_folder(folder, text_builder_cstr(&connectors), url_secret(text_builder_view(&url), 0).length > 0);
 }
 
 int cmd_init(int argc, char **argv)

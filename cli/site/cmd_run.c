@@ -23,7 +23,6 @@
 #include "coordinator/node.h"
 
 #define RESTART_POLL_MS 300
-#define KEY_GUIDE "docs/operations/security.md#the-key-of-the-service"
 
 static const struct option option_rows[] = {
 #define X(field, names, kind, fallback, help) OPTION_ROW(struct run_options, field, names, kind, fallback, help)
@@ -267,23 +266,6 @@ static const char *settle_cluster(struct run_machine *machine, struct run_option
     return NULL;
 }
 
-/* An upgraded service has no key file, and keeps working without one. Returns false after printing an error. */
-static bool use_site_key(struct run_options *o)
-{
-    OWNED(text_builder) why = {0};
-    if (run_has_keys(o) || text_of(o->site_key_file).length == 0) return true;
-    mem_replace(&o->api_key, NULL);
-    int rc = discovery_read_key(o->site_key_file, &o->api_key, &why);
-    if (rc == 0)
-        fprintf(stderr, "Admin key: in %s\n", o->site_key_file);
-    else if (rc == ERR_NOT_FOUND)
-        fprintf(stderr, "Warning: %s does not exist, so every local account controls the site; see " KEY_GUIDE "\n",
-                o->site_key_file);
-    else
-        fprintf(stderr, "perun run: cannot use the key in %s: %s; see " KEY_GUIDE "\n", o->site_key_file, why.data);
-    return rc == 0 || rc == ERR_NOT_FOUND;
-}
-
 /* Returns an exit code. */
 static int settle_options(struct site *site, struct run_options *o)
 {
@@ -296,7 +278,8 @@ static int settle_options(struct site *site, struct run_options *o)
     if (!run_machine_plan(&site->machine, &flags)) return EXIT_FAILED;
     site->is_cluster = site->machine.identity.address != NULL;
     if (!site->has_files && o->join == NULL && site->machine.is_new) return command_usage("run", NO_FILES);
-    if (!site->is_cluster && !use_site_key(o)) return EXIT_FAILED;
+    if (!site->is_cluster && o->api_keys == NULL && !discovery_use_service_key("run", o->site_key_file, &o->api_key))
+        return EXIT_FAILED;
     const char *problem = site->is_cluster ? settle_cluster(&site->machine, o) : settle_lone_site(o);
     return problem == NULL ? EXIT_OK : command_usage("run", "%s", problem);
 }

@@ -99,7 +99,8 @@ int file_replace(const char *path, struct text content)
 {
     OWNED(text_builder) temp_path = {0};
     text_append_format(&temp_path, "%s.new", path);
-    int fd = open(text_builder_cstr(&temp_path), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
+    (void)unlink(text_builder_cstr(&temp_path)); /* A leftover would keep its owner and its mode. */
+    int fd = open(text_builder_cstr(&temp_path), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     bool is_replaced = fd >= 0 && file_write(fd, content.data, content.length) && fsync(fd) == 0 &&
                        rename(text_builder_cstr(&temp_path), path) == 0;
     int error = errno;

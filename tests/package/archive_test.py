@@ -275,6 +275,7 @@ def test_the_installation_note_starts_the_services(unpacked, tmp_path):
         for units in ["perun-site"], ["perun-coordinator", "perun-worker"]:
             machine("systemctl", "start", *units)
             wait_until(lambda: "ready" in machine.output_of("perun", "get", "workers"), 30, "the worker to be ready")
+            check_key_is_private(machine)
             main = machine("systemctl", "show", "--value", "-p", "MainPID", units[0]).strip()
             assert machine("ps", "-o", "user=,comm=", main).split() == ["perun", "perun"]
             machine("systemctl", "stop", *units)

@@ -153,7 +153,7 @@ def test_only_the_tag_of_this_version_has_release_notes():
 
 
 def check_key_is_private(machine):
-    """Requires a site that runs with the key of the installation."""
+    """Requires services that run with the key of the installation."""
     assert machine("stat", "-c", "%U:%G %a", KEY_FILE) == "root:perun 640\n"
     assert re.fullmatch(r"[0-9a-f]{64}\n", machine("cat", KEY_FILE))
     assert "use sudo" in machine("sh", "-c", "! runuser -u nobody perun get workers 2>&1")
@@ -211,11 +211,18 @@ def check_site(machine, package):
     assert machine("find", "/etc/perun/site", "-name", ".perun") == ""
     assert machine("cat", KEY_FILE).strip() == key
 
-    # An upgrade must not lock out the clients of a service without a key.
+    # An upgrade gives a key to a service that has none, and says what its clients need.
     machine("mv", KEY_FILE, "/root")
-    machine.install(package)
-    assert "site.key" not in machine("ls", "/etc/perun")
-    assert "ready" in machine("runuser", "-u", "nobody", "perun", "get", "workers")
+    machine("systemctl", "restart", "perun-site")
+    assert "account_not_allowed" in machine("sh", "-c", "! runuser -u nobody perun get workers 2>&1")
+    assert "ready" in machine("perun", "get", "workers")
+    assert "set PERUN_API_KEY" in machine.install(package)
+    check_key_is_private(machine)
+    assert machine("cat", KEY_FILE).strip() != key
+
+    machine("perun", "init", "/etc/perun/other", "--broker", "wss://broker/mqtt?token=tulip")
+    assert machine("stat", "-c", "%U:%G %a", "/etc/perun/other/connectors.yaml") == "root:perun 640\n"
+
     guide = (ROOT / "docs/operations/security.md").read_text().split("### The key of the service")[1]
     machine("sh", "-ec", guide.split("```")[1].removeprefix("sh"))
     check_key_is_private(machine)
@@ -252,7 +259,7 @@ def test_install_start_upgrade_and_purge(tmp_path):
     assert {"libcurl", "libpq", "libnats", "librdkafka"} <= set(re.findall(r"lib[a-z]+", depends)), depends
     assert "ca-certificates" in depends
     with Machine(depends) as machine:
-        machine.install(package)
+        assert "PERUN_API_KEY" not in machine.install(package)
         assert "fault-tolerant complex event processing for MQTT" in machine(
             "man", "perun"
         ) and "--state-dir" in machine("man", "perun")
@@ -264,6 +271,7 @@ def test_install_start_upgrade_and_purge(tmp_path):
         machine(*enable.split())
         wait_until(lambda: "ready" in machine.output_of(*status_command.split()), 30, "the worker to be ready")
         assert machine("ps", "-o", "user=", "-C", "perun").split() == ["perun", "perun"]
+        check_key_is_private(machine)
         machine("sh", "-c", "echo 'worker-id: press-line' >>/etc/perun/worker.yaml && systemctl restart perun-worker")
         machine(
             "sh",
@@ -279,10 +287,12 @@ def test_install_start_upgrade_and_purge(tmp_path):
         assert machine("perun", "apply", "/tmp/c.json", "/tmp/g.json").endswith("group g: created, running\n")
         assert machine(*WORLD_READABLE) == ""
 
-        # Make the configuration world-readable, and add a key file with the default permissions.
+        # Remove the services' key, make the configuration world-readable, and add a file with the default permissions.
+        machine("rm", KEY_FILE)
         machine("sh", "-c", "echo key >/etc/perun/key && chgrp -R root /etc/perun && chmod -R a+rX /etc/perun")
+        machine("systemctl", "restart", "perun-coordinator", "perun-worker")
         before = machine("systemctl", "show", "-p", "MainPID", "perun-coordinator")
-        machine.install(make_package(tmp_path, "0.1.1"))
+        assert "set PERUN_API_KEY" in machine.install(make_package(tmp_path, "0.1.1"))
         # The upgrade restarted the service.
         assert machine("systemctl", "show", "-p", "MainPID", "perun-coordinator") != before
         assert machine(*WORLD_READABLE) == ""
@@ -290,6 +300,7 @@ def test_install_start_upgrade_and_purge(tmp_path):
         assert "worker-id: press-line" in machine("cat", "/etc/perun/worker.yaml")
         wait_until(lambda: "Running" in machine.output_of("perun", "get", "pipelines"), 30, "the pipeline to run again")
         assert json.loads(machine("perun", "get", "groups", "-o", "json"))["pipeline_groups"][0]["version"] == 1
+        check_key_is_private(machine)
 
         machine("systemctl", "stop", "perun-coordinator")
         for command in re.findall(r"`(systemctl [^`]*)`", (ROOT / "docs/operations/runbooks.md").read_text()):
