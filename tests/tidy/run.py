@@ -243,6 +243,7 @@ FOREIGN = {
     "uv.h": {
         "common/net",
         "raft",
+        "worker/api",
         "worker/connectors/api",
         "worker/connectors/log",
         "worker/connectors/mqtt",

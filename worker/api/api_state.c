@@ -1,8 +1,10 @@
 /* Handlers for the state of replaced shards, standby connections, exports and restores. */
 #include <inttypes.h>
 #include <stdio.h>
+#include <uv.h>
 
 #include "common/base/base64.h"
+#include "common/base/mem.h"
 #include "common/base/version.h"
 #include "common/net/ticket.h"
 #include "worker/api/call.h"
@@ -162,32 +164,75 @@ static void on_restored(void *arg, int result)
     json_begin_object(w);
     json_field_cstr(w, "pipeline_id", call->id);
     json_field_bool(w, "restored", true);
-    json_put_key(w, "events_restored");
-    json_put_value(w, json_get(json_get(call->body, "checkpoint"), "events_processed"));
+    json_field_u64(w, "events_restored", call->events_restored);
     json_end_object(w);
     call_respond_json(call, 200);
 }
-void worker_api_pipeline_restore(struct call *call)
+/* The thread pool decodes the body. On the control loop, a large one would delay the pings until the standby takes
+ * over. */
+struct decoding {
+    uv_work_t work;
+    struct call *call; /* NULL if the API was freed. Not used on the thread pool. */
+    struct bytes_buffer body, state;
+    struct json_error why;
+    uint64_t events;
+    bool is_json, has_checkpoint, is_valid;
+};
+static void decode(uv_work_t *work)
+{
+    struct decoding *d = container_of(work, struct decoding, work);
+    struct json *root = NULL;
+    struct text source = text_slice((const char *)d->body.data, d->body.length);
+    d->is_json = json_parse(&root, source, &d->why) == 0;
+    bytes_buffer_free(&d->body);
+    const struct json *checkpoint = json_get(root, "checkpoint");
+    d->has_checkpoint = json_is(checkpoint, JSON_OBJECT);
+    d->is_valid = json_u64_or(checkpoint, "version", 0) == API_CHECKPOINT_VERSION &&
+                  json_as_u64(json_get(checkpoint, "events_processed"), &d->events) == 0 &&
+                  json_as_text(json_get(checkpoint, "state"), &source) == 0 && base64_read(source, &d->state) == 0;
+    json_free(root);
+}
+static void restore(struct call *call, struct decoding *d)
 {
     struct host_view pipeline;
-    const struct json *checkpoint = json_get(call->body, "checkpoint");
-    OWNED(bytes_buffer) state = {0};
-    struct text source;
-    uint64_t version, events;
-    if (!call_pipeline(call, &pipeline)) return;
-    if (!json_is(checkpoint, JSON_OBJECT)) {
+    call->events_restored = d->events;
+    if (!d->is_json)
+        call_fail_malformed(call, &d->why);
+    else if (!d->has_checkpoint)
         call_fail(call, 400, "invalid_request", "checkpoint must be an object");
+    else if (http_request_is_draining(call->http)) /* The host has closed meanwhile. */
+        call_fail(call, 503, "shutting_down", "this process is shutting down");
+    else if (!call_pipeline(call, &pipeline))
         return;
-    }
-    bool is_valid = json_as_u64(json_get(checkpoint, "version"), &version) == 0 && version == API_CHECKPOINT_VERSION &&
-                    json_as_u64(json_get(checkpoint, "events_processed"), &events) == 0 &&
-                    json_as_text(json_get(checkpoint, "state"), &source) == 0 && base64_read(source, &state) == 0;
-    if (is_valid)
-        call_wait(
-            call, &pipeline,
-            host_restore_checkpoint(call->api->backend.host, call->id, bytes_buffer_view(&state), on_restored, call));
-    else
+    else if (!d->is_valid)
         call_fail(call, 422, "invalid_checkpoint", "expected a valid checkpoint of version %u", API_CHECKPOINT_VERSION);
+    else if (d->state.length > LIMIT_CHECKPOINT_BYTES_MAX)
+        call_fail(
+            call, 413, "body_too_large",
+            "a checkpoint has at most %u MiB of state; for more, use 'perun backup save' and 'perun backup restore'",
+            LIMIT_CHECKPOINT_BYTES_MAX >> 20);
+    else
+        call_wait(call, &pipeline,
+                  host_restore_checkpoint(call->api->backend.host, call->id, bytes_buffer_view(&d->state), on_restored,
+                                          call));
+}
+static void on_decoded(uv_work_t *work, int status UNUSED)
+{
+    struct decoding *d = container_of(work, struct decoding, work);
+    if (d->call != NULL) {
+        d->call->job_link = NULL;
+        if (call_resume(d->call)) restore(d->call, d);
+    }
+    bytes_buffer_free(&d->state);
+    free(d);
+}
+void worker_api_pipeline_restore(struct call *call)
+{
+    struct decoding *d = mem_zalloc(sizeof *d);
+    *d = (struct decoding){.call = call, .body = http_request_release_body(call->http)};
+    call->job_link = &d->call;
+    INVARIANT(uv_queue_work(net_loop_uv(call->api->loop), &d->work, decode, on_decoded) == 0);
+    call_wait(call, NULL, 0);
 }
 
 /* ---- Discarding a queue ---- */

@@ -62,8 +62,8 @@ struct primary {
     uint64_t acked_at_check; /* Value of `acked` when the timeout started. */
     /* Record count and send time of the current latency sample. `timed` is 0 if there is no sample. */
     uint64_t timed, timed_ns;
-    /* The value of `sent` after the last long conversion, and the loop time until which the standby may finish it. */
-    uint64_t converted, convert_until_ms;
+    /* The last run of records that take long to apply, as values of `sent`, and the loop time at which it is due. */
+    uint64_t slow_first, slow_last, slow_until_ms;
     uint64_t seeded_serial; /* The last segment file that was sent. */
     size_t snapshot_bytes;
     struct fork_snapshot *snapshot; /* The forked snapshot in progress, or NULL. */
@@ -189,15 +189,23 @@ static uint64_t load_timeout_ms(const struct replication *replication)
     return SNAPSHOT_TIMEOUT_MS +
            (replication_state_bytes(replication) + replication->buffer.disk_bytes) / LOAD_BYTES_PER_MS;
 }
+/* True for a long conversion, and for a large state, such as that of a restored checkpoint. */
+static bool is_slow_to_apply(const struct input_record *record)
+{
+    if (record->kind == INPUT_CONVERTED) return record->number != 0;
+    return record->payload.length >= SNAPSHOT_INLINE_BYTES &&
+           (record->kind == INPUT_STATE || record->kind == INPUT_CHECKPOINT);
+}
 void primary_replicate(struct replication *replication, const struct input_record *record)
 {
     replication->records++;
     EACH_LINK (p, replication) {
         p->sent++; /* Count the record even if the standby is lost, so that its effects stay deferred. */
         if (!is_replicating(p)) continue;
-        if (UNLIKELY(record->kind == INPUT_CONVERTED) && record->number != 0) {
-            p->converted = p->sent;
-            p->convert_until_ms = uv_now(p->timer.loop) + load_timeout_ms(replication);
+        if (UNLIKELY(is_slow_to_apply(record))) {
+            if (p->slow_last == 0 || p->slow_last + 1 != p->sent) p->slow_first = p->sent;
+            p->slow_last = p->sent;
+            p->slow_until_ms = uv_now(p->timer.loop) + load_timeout_ms(replication);
         }
         struct bytes_buffer *out = is_snapshot_pending(p) ? &p->pending : net_stream_out(p->link);
         size_t before = out->length;
@@ -229,7 +237,7 @@ static void drop_link(struct primary *p)
     net_stream_drop(p->link);
     p->link = NULL;
     p->in.length = 0;
-    p->scanned = p->timed = p->converted = 0;
+    p->scanned = p->timed = p->slow_last = 0;
     (void)uv_timer_stop(&p->chunk_timer);
     (void)uv_timer_stop(&p->timer);
 }
@@ -286,8 +294,9 @@ static void arm_timeout(struct primary *p)
 static void on_last_check(uv_timer_t *timer)
 {
     struct primary *p = container_of(timer, struct primary, timer);
-    bool may_convert = p->acked + 1 == p->converted && uv_now(timer->loop) < p->convert_until_ms;
-    if (p->acked == p->acked_at_check && !may_convert)
+    bool is_applying =
+        p->acked + 1 >= p->slow_first && p->acked < p->slow_last && uv_now(timer->loop) < p->slow_until_ms;
+    if (p->acked == p->acked_at_check && !is_applying)
         fail_link(p, "no response");
     else
         arm_timeout(p);
