@@ -69,7 +69,7 @@ tags:
 #   ROUTE_*  Routes that have this flag in routes.def.
 errors:
   any: [invalid_request, invalid_parameter, request_timeout, length_required, body_too_large, url_too_long,
-        headers_too_large, internal, overloaded, shutting_down, forbidden]
+        headers_too_large, internal, overloaded, shutting_down, forbidden, account_not_allowed]
   key: [invalid_api_key, forbidden]
   state: [not_ready, not_leader, outcome_unknown]
   write: [rate_limited]
@@ -1130,7 +1130,7 @@ worker:
     summary: Restore a checkpoint
     tag: worker-api
     description: >-
-      Replaces the state with a [checkpoint](inspection.md#take-a-checkpoint) of up to 16 MiB, from any version of the
+      Replaces the state with a [checkpoint](inspection.md#take-a-checkpoint), which can come from any version of the
       program whose [state an update would keep](../vpl/updates.md). Alarms emit the transitions that lead to the
       restored state. The inputs since the checkpoint are a [gap](../vpl/windows.md#gaps).
     request: {properties: {checkpoint: CheckpointState}, additionalProperties: true}

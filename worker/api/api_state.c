@@ -213,8 +213,7 @@ static void restore(struct call *call, struct decoding *d)
             LIMIT_CHECKPOINT_BYTES_MAX >> 20);
     else
         call_wait(call, &pipeline,
-                  host_restore_checkpoint(call->api->backend.host, call->id, bytes_buffer_view(&d->state), on_restored,
-                                          call));
+                  host_restore_checkpoint(call->api->backend.host, call->id, &d->state, on_restored, call));
 }
 static void on_decoded(uv_work_t *work, int status UNUSED)
 {

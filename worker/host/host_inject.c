@@ -123,15 +123,16 @@ static void on_restore(struct thread_task *task) /* Runs on the data thread. */
     else
         mailbox_post(restore->runner->control, &task->item);
 }
-int host_restore_checkpoint(struct host *host, const char *pipeline_id, struct bytes state, host_restored_fn done,
-                            void *arg)
+int host_restore_checkpoint(struct host *host, const char *pipeline_id, struct bytes_buffer *state,
+                            host_restored_fn done, void *arg)
 {
     struct runner *runner;
     int rc = host_find_running(host, pipeline_id, &runner);
     if (rc != 0) return rc;
     struct restore_task *restore = mem_zalloc(sizeof *restore);
     *restore = (struct restore_task){.task.run = on_restore, .runner = runner, .done = done, .arg = arg};
-    bytes_buffer_append(&restore->state, state.data, state.length);
+    restore->state = *state;
+    *state = (struct bytes_buffer){0};
     data_thread_post(runner->thread, &restore->task);
     return 0;
 }

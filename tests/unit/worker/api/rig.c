@@ -108,7 +108,7 @@ int host_discard_queue(struct host *host UNUSED, const char *pipeline_id UNUSED,
 {
     return ERR_BUSY;
 }
-int host_restore_checkpoint(struct host *host UNUSED, const char *id UNUSED, struct bytes state UNUSED,
+int host_restore_checkpoint(struct host *host UNUSED, const char *id UNUSED, struct bytes_buffer *state UNUSED,
                             host_restored_fn done UNUSED, void *arg UNUSED)
 {
     return ERR_BUSY;
