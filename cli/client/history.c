@@ -6,6 +6,7 @@
 #include "common/base/limits.h"
 
 #define MOVED_NAMES_MAX 3u
+#define CHANGED_NAMES_MAX 5u
 
 static void append_query(struct text_builder *path, uint64_t since, uint64_t last, const char *subject)
 {
@@ -55,6 +56,16 @@ void history_append_moved(struct text_builder *out, const struct json *migration
     for (uint32_t i = 0; i < MOVED_NAMES_MAX && json_as_text(member, &name) == 0; i++, member = json_next(member))
         text_append_format(out, "%s%s/%.*s", i == 0 ? "" : ", ", group, TEXT_ARGS(name));
     if (member != NULL) text_append_format(out, " and %u more", json_count(members) - MOVED_NAMES_MAX);
+}
+
+void history_append_changes(struct text_builder *out, const struct json *edit)
+{
+    uint64_t listed = 0, count = json_u64_or(edit, "changes_count", 0);
+    for (const struct json *c = json_first(json_get(edit, "changes")); c != NULL && listed < CHANGED_NAMES_MAX;
+         c = json_next(c))
+        text_append_format(out, "%s%s %s", listed++ == 0 ? "" : ", ", json_text_or(c, "pipeline", "?"),
+                           json_text_or(c, "change", "?"));
+    if (count > listed) text_append_format(out, " and %" PRIu64 " more", count - listed);
 }
 
 bool history_is_stop(const struct json *event)
@@ -107,5 +118,6 @@ void history_append_reason(struct text_builder *out, const struct json *event)
         if (has_ended) text_append_format(out, ", %" PRIu64 " ms", json_u64_or(detail, "elapsed_ms", 0));
         if (strcmp(reason, json_text_or(detail, "reason", "")) == 0) return;
     }
+    history_append_changes(out, detail);
     if (reason[0] != '\0') text_append_format(out, "%s%s", out->length > 0 ? ": " : "", reason);
 }

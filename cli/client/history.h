@@ -15,6 +15,8 @@ void history_append_subject(struct text_builder *out, const struct json *event);
 void history_append_reason(struct text_builder *out, const struct json *event);
 /* Appends the pipelines of a migration object, or of the detail of a migration event. */
 void history_append_moved(struct text_builder *out, const struct json *migration);
+/* Appends the pipelines that a version or the detail of its event has changed, such as "a changed, b added". */
+void history_append_changes(struct text_builder *out, const struct json *edit);
 /* True if the event records the graceful shutdown of a worker or of its pipeline. The API lists these under the kinds
  * `worker_lost` and `placement_failed`. */
 bool history_is_stop(const struct json *event);

@@ -4,11 +4,15 @@
 
 #include "common/base/mem.h"
 #include "coordinator/control/state/checkers.h"
+#include "coordinator/control/state/formats.h"
 #include "coordinator/control/state/health.h"
 #include "coordinator/control/state/instance_index.h"
 #include "coordinator/control/apply/machine.h"
 #include "coordinator/control/state/snapshot_fields.h"
 #include "coordinator/control/state/sharing.h"
+#include "coordinator/control/state/spec_changes.h"
+
+#define EVENT_CHANGES_MAX 5u /* The pipelines that the event of an edit names. All members must store the same. */
 
 struct put { /* Context for applying one GROUP_PUT. */
     struct change *change;
@@ -19,7 +23,9 @@ struct put { /* Context for applying one GROUP_PUT. */
     struct map existing; /* Maps "pipeline#replica" to the instance of the previous version. */
 };
 
-static void add_event(struct change *change, enum history_kind kind, const struct group *group)
+/* `before` is the spec that an edit has replaced, and NULL for other events. */
+static void add_event(struct change *change, enum history_kind kind, const struct group *group,
+                      const struct spec *before)
 {
     struct text_builder detail = {0};
     struct json_writer w = json_writer_of(&detail);
@@ -27,6 +33,8 @@ static void add_event(struct change *change, enum history_kind kind, const struc
     json_field_cstr(&w, "group_id", group->id);
     json_field_u64(&w, "version", group->version);
     json_field_u64(&w, "pipelines", group->instances.count);
+    if (before != NULL && control_format(change->c) >= 11)
+        spec_changes_write(&w, before, group->spec, EVENT_CHANGES_MAX);
     json_end_object(&w);
     history_add(change, kind, SUBJECT_GROUP, group->name, "", text_builder_cstr(&detail));
     text_builder_free(&detail);
@@ -222,11 +230,12 @@ static void forget_deleted_pauses(struct group *group)
         if (!has_instance_of(group, paused->items[i])) text_list_remove(paused, paused->items[i]);
 }
 
-static void take_spec(struct put *put)
+/* Returns the previous spec or NULL. The caller owns it. */
+static struct spec *take_spec(struct put *put)
 {
     struct group *group = put->group;
-    if (group->spec != NULL) uses_free(group->connectors, group->spec->pipelines.count);
-    spec_free(group->spec);
+    struct spec *before = group->spec;
+    if (before != NULL) uses_free(group->connectors, before->pipelines.count);
     group->spec = put->spec;
     group->connectors = put->connectors;
     put->spec = NULL;
@@ -235,6 +244,7 @@ static void take_spec(struct put *put)
     group->last_version = put->cmd->version;
     group->updated_at_ms = put->change->cmd->at_ms;
     mem_replace(&group->diagnostics, put->cmd->diagnostics);
+    return before;
 }
 
 /* Handles the instances that are not in the new spec. They keep running until the rollout completes. */
@@ -333,9 +343,10 @@ static void execute(struct put *put)
         create_group(put);
     }
     add_version(put);
-    take_spec(put);
+    struct spec *before = take_spec(put);
     put->group->instances.count = put->cmd->placements.count;
-    add_event(put->change, kind_of(put, is_update), put->group);
+    add_event(put->change, kind_of(put, is_update), put->group, before);
+    spec_free(before);
     match_instances(put);
     shard_history_update(put->change, put->group);
     group_mark_desired_changed(put->change, put->group); /* An unchanged pipeline may have other readers now. */
@@ -361,7 +372,7 @@ int apply_group_deleted(struct change *change, const struct command_group_delete
     struct group *group = cmd->id == NULL ? NULL : map_get_cstr(&c->groups, cmd->id);
     if (group == NULL) return ERR_NOT_FOUND;
     if (cmd->version != 0 && cmd->version != group->version) return ERR_STALE;
-    if (!group_is_being_deleted(group)) add_event(change, HISTORY_GROUP_DELETED, group);
+    if (!group_is_being_deleted(group)) add_event(change, HISTORY_GROUP_DELETED, group, NULL);
     group->updated_at_ms = change->cmd->at_ms;
     deletion_start_group(change, group, cmd->discards_backlog);
     return 0;
@@ -374,7 +385,7 @@ static bool set_group_paused(struct change *change, struct group *group, bool is
 {
     if (is_paused == (group->paused_at_ms != 0)) return false;
     group->paused_at_ms = is_paused ? change->cmd->at_ms : 0;
-    add_event(change, is_paused ? HISTORY_GROUP_PAUSED : HISTORY_GROUP_RESUMED, group);
+    add_event(change, is_paused ? HISTORY_GROUP_PAUSED : HISTORY_GROUP_RESUMED, group, NULL);
     return true;
 }
 
@@ -414,10 +425,13 @@ static bool is_selected(const struct instance *instance, const struct command_st
 }
 
 /* An aborted move or update would continue at an old epoch, and a successor would import state again. */
-static bool can_reset(const struct instance *instance)
+static bool can_reset(const struct control *c, const struct instance *instance)
 {
+    /* In format 10, the update of any pipeline of the group counts. */
+    bool is_affected =
+        control_format(c) < 11 || instance->roll != ROLL_NONE || instance_host(instance)->roll != ROLL_NONE;
     return instance->target.worker == NULL && instance->current.program == NULL &&
-           instance->group->rollout.state != ROLLOUT_ROLLING && instance->reshard == RESHARD_NONE;
+           !(is_affected && instance->group->rollout.state == ROLLOUT_ROLLING) && instance->reshard == RESHARD_NONE;
 }
 
 /* The next epoch starts from the current copy as usual, so pending outputs and acknowledgements stay exact. */
@@ -448,7 +462,8 @@ int apply_state_reset(struct change *change, const struct command_state_reset *c
     const struct group *group = cmd->id == NULL ? NULL : map_get_cstr(&change->c->groups, cmd->id);
     if (group == NULL) return ERR_NOT_FOUND;
     for (uint32_t i = 0; i < group->instances.count; i++)
-        if (is_selected(group->instances.items[i], cmd) && !can_reset(group->instances.items[i])) return ERR_BUSY;
+        if (is_selected(group->instances.items[i], cmd) && !can_reset(change->c, group->instances.items[i]))
+            return ERR_BUSY;
     for (uint32_t i = 0; i < group->instances.count; i++)
         if (is_selected(group->instances.items[i], cmd)) reset_state(change, group->instances.items[i]);
     for (uint32_t i = 0; i < group->carriers.count; i++) {
