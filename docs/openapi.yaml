@@ -111,6 +111,9 @@ parameters:
   allow_duplicates:
     schema: boolean
     description: Accept that a change of shards or of a broker session may process messages twice.
+  allow_state_reset:
+    schema: boolean
+    description: Accept that the edit [discards state](../groups.md#edits-and-state).
   discard_backlog:
     schema: boolean
     description: >-
@@ -1273,19 +1276,24 @@ schemas:
       pipeline: string
       failures: *failures
       used_by: {items: string}
+      requires: {enum: [allow_state_reset]}
+      pipelines:
+        items: {properties: {name: string, change: {enum: [gone]}, state_losses: {items: string}}, optional: [change]}
       migration_id: [string, "null"]
       lacks_secrets: boolean
       current_version: [integer, "null"]
       limit_bytes: integer
       retry_after_seconds: integer
-    optional: [diagnostics, pipeline, failures, used_by, migration_id, lacks_secrets, current_version, limit_bytes,
-      retry_after_seconds]
+    optional: [diagnostics, pipeline, failures, used_by, requires, pipelines, migration_id, lacks_secrets,
+      current_version, limit_bytes, retry_after_seconds]
     describe:
       error: The message. Control characters are escaped, so it is safe to print on a terminal.
       diagnostics: With `invalid_vpl`, the compiler's messages.
       pipeline: With `invalid_vpl`, the pipeline that failed to compile.
       failures: With `check_failed`, the reason for each failing pipeline.
       used_by: With `connector_in_use`, the groups that use the connector.
+      requires: With `confirmation_required`, present if the edit would discard state. Names the missing parameter.
+      pipelines: With `requires`, all pipelines that would lose state. `change` is `gone` if the edit removes one.
       migration_id: With `move_in_progress`, the active migration.
       lacks_secrets: With `connector_exists`, the connector was restored from a backup that omits its secrets.
       current_version: With `version_mismatch`.
@@ -1724,9 +1732,12 @@ schemas:
       request_id: [string, "null"]
       at: Time
       spec: Spec
-    optional: [spec]
+      changes: {items: {properties: {pipeline: string, change: {enum: [added, changed, removed]}}}}
+      changes_count: integer
+    optional: [spec, changes, changes_count]
     describe:
       state: "`rolled_back` is reserved."
+      changes: In the list, the pipelines that differ from the preceding version. Absent if that is no longer stored.
   Plan:
     properties:
       version: integer
@@ -1756,7 +1767,7 @@ schemas:
     describe:
       change: Null if the pipeline is unchanged. `connector` means that it runs with an older definition of a connector.
       moves: True if an existing replica would move to another worker.
-      state_losses: A message for each part of the state that would be discarded.
+      state_losses: A message for each part of the state that would be discarded. Any requires `allow_state_reset`.
       may_duplicate: True if the update requires `allow_duplicates`.
       worker_id: The worker for the first replica, or null if none is eligible.
   PlannedPlacement:
@@ -1911,7 +1922,8 @@ schemas:
       index: The Raft index of the change. Several events can share it.
       detail: >-
         Placements and migrations have `group` and `pipeline`, standbys have `standby_worker_id`, and the migration of a
-        shared feed has `members`.
+        shared feed has `members`. An update or rollback of a group has `changes` and `changes_count` like its version,
+        but lists at most 5 pipelines.
       actor: The name of an API key, `admin`, `anonymous`, `worker:ID` or `system`.
 
   # Connectors

@@ -1,6 +1,7 @@
 // Confirmation dialogs, result messages, and the operations on groups and pipelines that several screens offer.
 import { html, icon, render, link, options, plural, segments, capitalized, $ } from './dom.js';
 import { get, send } from './api.js';
+import { describeLosses, listLosses } from './changes.js';
 import { baseOf, refresh, state } from './store.js';
 
 // Shows a modal dialog. Resolves to true if the user chooses `action`. Leaving the screen cancels the dialog.
@@ -24,6 +25,24 @@ export function confirm(question, body, action) {
       dialog.close();
     };
   });
+}
+
+// Sends an edit. If the coordinator refuses to discard state, asks about the losses unless `accepted` has them all, and
+// repeats the edit with the consent. `accepted` are entries of a dry run. Resolves to null if the user declines.
+export async function sendEdit(accepted, method, path, body, headers) {
+  const screen = location.hash;
+  try {
+    return await send(method, path, body, headers);
+  } catch (error) {
+    if (error.body?.requires !== 'allow_state_reset') throw error;
+    const { pipelines } = error.body,
+      known = new Set(listLosses(accepted).map(String));
+    if (listLosses(pipelines).every(loss => known.has(String(loss))))
+      return send(method, `${path}${path.includes('?') ? '&' : '?'}allow_state_reset=true`, body, headers);
+    const isAccepted =
+      location.hash === screen && (await confirm('Reset state?', describeLosses(pipelines), 'Reset state and continue'));
+    return isAccepted ? sendEdit(pipelines, method, path, body, headers) : null;
+  }
 }
 
 // Shows a message until the user dismisses it, starts another operation or leaves the screen.

@@ -136,10 +136,12 @@ export function describeEffect(c, plan, workersOf) {
   });
 }
 
+export const listLosses = pipelines => pipelines.flatMap(c => (c.state_losses || []).map(text => [c.name, text]));
+
 // Lists the state that the change discards in `pipelines`, entries of `plan.pipelines`. Returns '' if there is none.
 export function describeLosses(pipelines) {
-  const losses = pipelines.flatMap(c =>
-    (c.state_losses || []).map(text => html`<li>Pipeline <b>${c.name}</b>: ${text.replaceAll('`', '')}</li>`),
+  const losses = listLosses(pipelines).map(
+    ([name, text]) => html`<li>Pipeline <b>${name}</b>: ${text.replaceAll('`', '')}</li>`,
   );
   return losses.length
     ? html`<p class="bad">This change discards state. A rollback cannot restore it.</p><ul id="losses">${losses}</ul>`

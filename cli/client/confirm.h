@@ -12,6 +12,7 @@ struct confirmations { /* The consequences that the user has accepted. */
     bool allows_state_reset, allows_duplicates, discards_backlog;
     bool allows_removal; /* Pipelines may be removed with their state. */
     bool skips_check; /* Edits are stored although no worker has checked them. */
+    uint64_t losses_hash; /* Identifies the losses of state that were accepted on the terminal. */
 };
 
 /* `plan` is the response to a dry run for `group`. Returns true if *accepted covers its consequences, or if the user
@@ -30,8 +31,13 @@ const char *confirm_advice(enum consequence consequence); /* Names the flag that
 /* Returns true if `response` refuses a change of a connector for lack of a confirmation, and the user then gives it on
  * the terminal. */
 bool confirm_session_change(const struct client_response *response);
-/* Returns the query parameters that pass the confirmations on. Each starts with "&". The string is valid until the next
- * call. */
+/* Sends an edit of `group` as client_call does. `path` must have a query. If the coordinator refuses to discard state,
+ * asks about the losses that `accepted` does not cover, and repeats the edit with the consent. The consent is never
+ * sent unasked, because it covers all losses and a coordinator of 0.6.0 rejects it. */
+int confirm_edit(struct client *client, const char *group, enum http_method method, const char *path, const char *body,
+                 struct confirmations accepted, struct client_response *out);
+/* Returns the query parameters that pass the other confirmations on. Each starts with "&". The string is valid until
+ * the next call. */
 const char *confirm_query(struct confirmations accepted);
 /* Asks a question. Returns false if the user declines or there is no terminal. */
 bool confirm_prompt(const char *question);

@@ -60,7 +60,8 @@ static bool protects_backlog(const struct client_response *response)
 }
 
 /* Returns the outcome of the parts in a write that failed. A group's confirmations are known from its dry run, so the
- * coordinator asks for one only if a change would lose records that can still be delivered. */
+ * coordinator asks for one only if a change would lose records that can still be delivered, or state that has
+ * arisen since. */
 static enum part_status status_of_error(const struct spec_item *item, const struct client_response *response)
 {
     if (has_code(response, "superseded")) return PART_STORED;
@@ -80,20 +81,19 @@ static int report_rejection(struct client *client, const struct spec_item *item,
     return exit_code;
 }
 
-static int send_with_query(struct client *client, enum http_method method, const char *collection,
-                           const struct spec_item *item, const char *query, struct client_response *response)
+/* `accepted` is NULL unless the request is an edit. */
+static int send_item(struct client *client, enum http_method method, const char *collection,
+                     const struct spec_item *item, const struct confirmations *accepted,
+                     struct client_response *response)
 {
     OWNED(text_builder) path = {0};
     text_append_cstr(&path, collection);
     if (method != HTTP_POST) client_append_segment(&path, item->name);
-    if (method != HTTP_GET) text_append_format(&path, "?wait=%g%s", client_begin_wait(client), query);
-    return client_call(client, method, text_builder_cstr(&path), method == HTTP_GET ? NULL : item->body, response);
-}
-
-static int send_item(struct client *client, enum http_method method, const char *collection,
-                     const struct spec_item *item, struct client_response *response)
-{
-    return send_with_query(client, method, collection, item, "", response);
+    if (method != HTTP_GET) text_append_format(&path, "?wait=%g", client_begin_wait(client));
+    if (accepted == NULL)
+        return client_call(client, method, text_builder_cstr(&path), method == HTTP_GET ? NULL : item->body, response);
+    text_append_cstr(&path, confirm_query(*accepted));
+    return confirm_edit(client, item->name, method, text_builder_cstr(&path), item->body, *accepted, response);
 }
 
 /* Waits for the group that contains `pipeline` ("GROUP/PIPELINE") to finish deploying, and returns its exit code. */
@@ -138,7 +138,7 @@ static int put_connector(struct client *client, const struct spec_item *item, st
 {
     struct confirmations accepted = options_of(client)->accepted;
     for (accepted.discards_backlog = false;; client_response_free(response)) {
-        int exit_code = send_with_query(client, HTTP_PUT, "/connectors/", item, confirm_query(accepted), response);
+        int exit_code = send_item(client, HTTP_PUT, "/connectors/", item, &accepted, response);
         if (exit_code != EXIT_OK) return exit_code;
         if (add_discard(client, response, &accepted)) continue;
         if (accepted.allows_duplicates || protects_backlog(response) || !confirm_session_change(response))
@@ -150,7 +150,7 @@ static int put_connector(struct client *client, const struct spec_item *item, st
 static int apply_connector(struct client *client, const struct spec_item *item)
 {
     OWNED(client_response) response = {0};
-    int exit_code = send_item(client, HTTP_POST, "/connectors", item, &response);
+    int exit_code = send_item(client, HTTP_POST, "/connectors", item, NULL, &response);
     if (exit_code != EXIT_OK) return exit_code;
     bool is_update = response.status == 409;
     if (is_update) {
@@ -217,12 +217,12 @@ static int put_group(struct client *client, const struct spec_item *item, struct
 {
     struct confirmations accepted = options_of(client)->accepted;
     accepted.allows_removal = false; /* --yes does not cover the pipelines that a spec file removes. */
-    int exit_code = send_item(client, HTTP_GET, "/pipeline-groups/", item, response);
+    int exit_code = send_item(client, HTTP_GET, "/pipeline-groups/", item, NULL, response);
     if (exit_code == EXIT_OK && response->status != 404) exit_code = confirm_update(client, item, &accepted);
     if (exit_code != EXIT_OK) return exit_code;
     *before = before_of(response);
     client_response_free(response);
-    return send_with_query(client, HTTP_PUT, "/pipeline-groups/", item, confirm_query(accepted), response);
+    return send_item(client, HTTP_PUT, "/pipeline-groups/", item, &accepted, response);
 }
 
 /* A group stores the warnings of its last update. Its connectors may have changed since, so check it again. */
@@ -301,7 +301,7 @@ static int apply_group(struct client *client, const struct spec_item *item)
     OWNED(client_response) response = {0};
     struct before before = {.update = UINT64_MAX};
     int exit_code = item->name[0] != '\0' ? put_group(client, item, &response, &before)
-                                          : send_item(client, HTTP_POST, "/pipeline-groups", item, &response);
+                                          : send_item(client, HTTP_POST, "/pipeline-groups", item, NULL, &response);
     return exit_code != EXIT_OK ? exit_code : finish_group(client, item, &response, before, NULL);
 }
 
@@ -317,7 +317,8 @@ static int put_rule(struct client *client, const struct spec_item *item, const s
         OWNED(text_builder) path = {0};
         client_append_pipeline(&path, item->name, item->parts.items[0].name);
         text_append_format(&path, "?wait=%g%s", client_begin_wait(client), confirm_query(accepted));
-        int exit_code = client_call(client, HTTP_PUT, text_builder_cstr(&path), text_builder_cstr(&body), response);
+        int exit_code = confirm_edit(client, item->name, HTTP_PUT, text_builder_cstr(&path), text_builder_cstr(&body),
+                                     accepted, response);
         if (exit_code != EXIT_OK || !add_discard(client, response, &accepted)) return exit_code;
     }
 }
@@ -332,7 +333,7 @@ static int put_rules(struct client *client, const struct spec_item *item, const 
     text_append_format(&etag, "\"%u\"", (unsigned)json_u64_or(merge->group.json, "version", 0));
     client->precondition = merge->group.status == 404 ? (struct http_header){"if-none-match", "*"}
                                                       : (struct http_header){"if-match", text_builder_cstr(&etag)};
-    int exit_code = send_with_query(client, HTTP_PUT, "/pipeline-groups/", item, confirm_query(accepted), response);
+    int exit_code = send_item(client, HTTP_PUT, "/pipeline-groups/", item, &accepted, response);
     client->precondition = (struct http_header){0};
     return exit_code;
 }

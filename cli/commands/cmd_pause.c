@@ -25,22 +25,49 @@ static struct text pipeline_of(const struct json *placement)
     return text_slice(instance, strcspn(instance, "#"));
 }
 
-static bool is_pause_pending(const struct json *group, const char *pipeline)
+static bool has_status(const struct json *object, const char *status)
 {
+    return strcmp(json_text_or(object, "status", ""), status) == 0;
+}
+
+static bool is_reset(struct operation operation)
+{
+    return strcmp(operation.route, "reset-state") == 0;
+}
+
+/* The status of the group also depends on the other pipelines, and on outages that a pause does not end. */
+static bool is_pending(const struct json *group, struct operation operation)
+{
+    if (operation.pipeline == NULL) return has_status(group, "deploying");
     for (const struct json *p = json_first(json_get(group, "placements")); p != NULL; p = json_next(p))
-        if (text_is(pipeline_of(p), pipeline) && json_bool_or(p, "pause_pending", false)) return true;
+        if (text_is(pipeline_of(p), operation.pipeline) &&
+            (is_reset(operation) ? has_status(p, "Deploying") || has_status(p, "Migrating")
+                                 : json_bool_or(p, "pause_pending", false)))
+            return true;
     return false;
 }
 
-/* Polls the group until the workers have paused or resumed the pipeline, or until --wait expires. */
-static int wait_for_pipeline(struct client *client, const char *group, const char *pipeline,
+/* Prints the instances of the pipeline that do not run, and returns true if there is none. */
+static bool check_running(const struct json *group, const char *pipeline)
+{
+    bool is_running = true;
+    for (const struct json *p = json_first(json_get(group, "placements")); p != NULL; p = json_next(p)) {
+        if (!text_is(pipeline_of(p), pipeline) || has_status(p, "Running")) continue;
+        client_print_pipeline_error(json_text_or(group, "name", ""), p);
+        is_running = false;
+    }
+    return is_running;
+}
+
+/* Polls the group until the workers have applied the operation to its pipeline, or until --wait expires. */
+static int wait_for_pipeline(struct client *client, const char *group, struct operation operation,
                              struct client_response *response)
 {
     OWNED(text_builder) path = {0};
     text_append_cstr(&path, "/pipeline-groups/");
     client_append_segment(&path, group);
     int exit_code = EXIT_OK;
-    while (exit_code == EXIT_OK && client_may_wait(client) && is_pause_pending(response->json, pipeline)) {
+    while (exit_code == EXIT_OK && client_may_wait(client) && is_pending(response->json, operation)) {
         client_response_free(response);
         client_pause(client, POLL_MS);
         exit_code = client_call_checked(client, HTTP_GET, text_builder_cstr(&path), NULL, response);
@@ -77,13 +104,10 @@ static int perform(struct client *client, const char *group, struct operation op
     if (exit_code != EXIT_OK) return exit_code;
     for (const struct json *n = json_first(json_get(response.json, "notes")); n != NULL; n = json_next(n))
         if (json_as_text(n, &note) == 0) text_append_format(&notes, "  %.*s\n", TEXT_ARGS(note));
-    /* The status of the group also depends on the other pipelines, and on outages that a pause does not end. */
-    bool is_pipeline_pause = operation.pipeline != NULL && strcmp(operation.route, "reset-state") != 0;
-    exit_code = is_pipeline_pause ? wait_for_pipeline(client, group, operation.pipeline, &response)
-                                  : client_wait_for_group(client, group, &response);
+    exit_code = operation.pipeline != NULL ? wait_for_pipeline(client, group, operation, &response)
+                                           : client_wait_for_group(client, group, &response);
     if (exit_code != EXIT_OK) return exit_code;
-    bool is_pending = is_pipeline_pause ? is_pause_pending(response.json, operation.pipeline)
-                                        : strcmp(json_text_or(response.json, "status", ""), "deploying") == 0;
+    bool is_late = is_pending(response.json, operation);
     if (strcmp(operation.route, "resume") == 0 && operation.pipeline == NULL)
         append_remaining_pauses(&notes, response.json);
     if (client_is_json_output(client)) {
@@ -93,13 +117,14 @@ static int perform(struct client *client, const char *group, struct operation op
             printf("group %s", group);
         else
             printf("pipeline %s/%s", group, operation.pipeline);
-        printf(": %s%s\n%s", operation.done, is_pending ? ", not yet confirmed by all workers" : "",
+        printf(": %s%s\n%s", operation.done, is_late ? ", not yet confirmed by all workers" : "",
                text_builder_cstr(&notes));
     }
     fflush(stdout);
     if (client->options->wait == 0) return EXIT_OK;
-    if (is_pipeline_pause) return is_pending ? EXIT_TIMEOUT : EXIT_OK;
-    return client_group_exit_code(group, &response);
+    if (operation.pipeline == NULL) return client_group_exit_code(group, &response);
+    bool has_failed = is_reset(operation) && !check_running(response.json, operation.pipeline);
+    return is_late ? EXIT_TIMEOUT : has_failed ? EXIT_FAILED : EXIT_OK;
 }
 
 static int pause_subject(struct client *client, char *const *arguments)

@@ -1,5 +1,5 @@
 /* Dry run of a deployment. Reports which pipelines would change, which worker each would run on, and why. Nothing is
- * stored. */
+ * stored. An edit that lacks the consent to discard state is refused with the same list of losses. */
 #include <stdlib.h>
 
 #include "common/base/clock.h"
@@ -111,6 +111,9 @@ static bool put_instance(struct json_writer *w, struct explain_context *e, uint3
 }
 
 /* ---- Changes to pipelines ---- */
+#define NO_LOSSES "[]"
+#define LOSSES_OF_REMOVAL "[\"all state is discarded because the pipeline was removed\"]"
+
 struct update {
     const struct group *group; /* NULL if the group is new. */
     const struct spec *spec;
@@ -180,7 +183,7 @@ static void put_change(struct json_writer *w, const struct update *u, const stru
         json_field_bool(w, "restarts", effect.restarts);
         json_field_bool(w, "moves", e->moves);
         json_field_bool(w, "has_state", effect.has_state);
-        bool has_losses = strcmp(u->compiled->state_losses[at], "[]") != 0;
+        bool has_losses = strcmp(u->compiled->state_losses[at], NO_LOSSES) != 0;
         json_field_bool(w, "keeps_state", !has_losses);
         if (effect.has_state || has_losses) json_field_raw(w, "state_losses", text_of(u->compiled->state_losses[at]));
         json_field_bool(w, "may_duplicate", compile_may_duplicate(u->compiled->shard_changes[at]));
@@ -197,10 +200,42 @@ static void put_removed(struct json_writer *w, const struct update *u)
         json_begin_object(w);
         json_field_cstr(w, "name", name);
         json_field_cstr(w, "change", "gone");
-        if (compile_has_state(u->group, i))
-            json_field_raw(w, "state_losses", TEXT("[\"all state is discarded because the pipeline was removed\"]"));
+        if (compile_has_state(u->group, i)) json_field_raw(w, "state_losses", TEXT(LOSSES_OF_REMOVAL));
         json_end_object(w);
     }
+}
+
+bool api_check_state_losses(struct request *req, const struct group *group, const struct spec *next,
+                            const char *const *state_losses)
+{
+    OWNED(text_builder) extra = {0}, names = {0};
+    struct json_writer w = json_writer_of(&extra);
+    bool is_allowed;
+    if (!api_query_bool(req, "allow_state_reset", &is_allowed)) return false;
+    if (is_allowed || group == NULL || req->method == HTTP_DELETE) return true;
+    text_append_cstr(&extra, ",\"requires\":\"allow_state_reset\",\"pipelines\":");
+    json_begin_array(&w);
+    for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
+        const char *name = group->spec->pipelines.items[i].name;
+        const struct spec_pipeline *kept = spec_pipeline_find(next, text_of(name));
+        const char *losses = kept != NULL                  ? state_losses[kept - next->pipelines.items]
+                             : compile_has_state(group, i) ? LOSSES_OF_REMOVAL
+                                                           : NO_LOSSES;
+        if (strcmp(losses, NO_LOSSES) == 0) continue;
+        text_append_format(&names, "%s'%s'", names.length == 0 ? "" : ", ", name);
+        json_begin_object(&w);
+        json_field_cstr(&w, "name", name);
+        if (kept == NULL) json_field_cstr(&w, "change", "gone");
+        json_field_raw(&w, "state_losses", text_of(losses));
+        json_end_object(&w);
+    }
+    json_end_array(&w);
+    if (names.length > 0)
+        request_fail_extra(req, 409, "confirmation_required", text_builder_cstr(&extra),
+                           "The edit discards state of %s in group '%s'. Accept that with allow_state_reset=true "
+                           "(--allow-state-reset in a current CLI)",
+                           text_builder_cstr(&names), group->name);
+    return names.length == 0;
 }
 
 /* ---- Response ---- */

@@ -11,7 +11,8 @@
 struct operation {
     uint64_t wait_ms;
     const char *notes; /* A JSON array for the response to a pause, otherwise NULL. */
-    const char *pipeline; /* The only pipeline that is paused or resumed, otherwise NULL. */
+    const char *pipeline; /* NULL for the whole group. */
+    bool is_reset;
 };
 
 /* Returns the group, or NULL after an error response. Sets *pipeline to the name in ?pipeline=, or to NULL. */
@@ -98,11 +99,14 @@ static bool is_settled(const struct group *group)
     return group_status(group) != GROUP_DEPLOYING;
 }
 
-static bool is_pipeline_settled(const struct group *group, const char *pipeline)
+static bool is_pipeline_settled(const struct group *group, const struct operation *operation)
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
-        if (strcmp(instance_spec(instance)->name, pipeline) == 0 && instance_is_pause_pending(instance)) return false;
+        enum instance_status status = instance_shown_status(instance);
+        bool is_pending = operation->is_reset ? status == INSTANCE_DEPLOYING || status == INSTANCE_MIGRATING
+                                              : instance_is_pause_pending(instance);
+        if (is_pending && strcmp(instance_spec(instance)->name, operation->pipeline) == 0) return false;
     }
     return true;
 }
@@ -112,7 +116,7 @@ static bool poll_settled(struct request *req, bool is_late)
     const struct operation *operation = req->state;
     const struct group *group = api_group(req);
     if (group == NULL) return true;
-    bool is_done = operation->pipeline == NULL ? is_settled(group) : is_pipeline_settled(group, operation->pipeline);
+    bool is_done = operation->pipeline == NULL ? is_settled(group) : is_pipeline_settled(group, operation);
     if (!is_late && !is_done) return false;
     struct json_writer *w = request_json(req);
     json_begin_object(w);
@@ -142,7 +146,10 @@ static const struct group *begin(struct request *req, const char *notes, const c
 {
     struct operation *operation = request_state(req, sizeof *operation);
     operation->notes = notes;
-    return api_body_fields(req, "") && api_query_wait(req, &operation->wait_ms) ? find_subject(req, pipeline) : NULL;
+    if (!api_body_fields(req, "") || !api_query_wait(req, &operation->wait_ms)) return NULL;
+    const struct group *group = find_subject(req, pipeline);
+    if (group != NULL && *pipeline != NULL) operation->pipeline = request_copy(req, *pipeline);
+    return group;
 }
 
 static void set_paused(struct request *req, bool is_paused, const char *notes)
@@ -153,11 +160,7 @@ static void set_paused(struct request *req, bool is_paused, const char *notes)
     struct command *command = request_command(req, COMMAND_GROUP_PAUSED);
     command->group_paused.id = command_text(command, text_of(group->id));
     command->group_paused.is_paused = is_paused;
-    if (pipeline != NULL) {
-        struct operation *operation = req->state;
-        operation->pipeline = request_copy(req, pipeline);
-        command->group_paused.pipeline = command_text(command, text_of(pipeline));
-    }
+    if (pipeline != NULL) command->group_paused.pipeline = command_text(command, text_of(pipeline));
     request_propose(req, command, on_applied);
 }
 
@@ -181,6 +184,7 @@ void api_group_reset_state(struct request *req)
     const char *pipeline;
     const struct group *group = begin(req, NULL, &pipeline);
     if (group == NULL) return;
+    ((struct operation *)req->state)->is_reset = true;
     if (req->key.subject != NULL) {
         on_applied(req, 0, 0);
         return;

@@ -36,8 +36,8 @@ void view_pipeline_counters(struct json_writer *w, const struct backend *backend
 void view_scaling_policy(struct json_writer *w, const struct scaling_policy *policy);
 /* Writes {"name":"grp","current":3,"versions":[...]}, with the newest version first. */
 void view_history(struct json_writer *w, const struct group *group);
-/* Writes one version of a group, optionally with its spec. */
-void view_version(struct json_writer *w, const struct group_version *version, bool with_spec);
+/* Writes one version of a group with its spec. */
+void view_version(struct json_writer *w, const struct group_version *version);
 /* Returns the map's values sorted by key, which gives pagination a stable order. The caller frees the array. */
 void **view_sorted(const struct map *map, size_t *count);
 /* Returns the source of a pipeline with its secrets masked. The result is cached in the group's spec. */
