@@ -11,7 +11,9 @@ from .process import TIMEOUT_S_MIN, WaitTimeout, wait_until
 
 # Matches write requests for which the server waits until the change takes effect, with the default or a near-maximum
 # timeout. That timeout is only a few seconds and can expire on a busy machine.
-BLOCKING_WRITES = re.compile(r"(pipeline-groups(/[^/?]+(/rollback)?)?|(?P<worker>workers/[^/?]+)/drain)(\?wait=[89])?")
+BLOCKING_WRITES = re.compile(
+    r"(pipeline-groups(/[^/?]+(/rollback)?)?|(?P<worker>workers/[^/?]+)/drain)(\?wait=[89](&allow_state_reset=true)?)?"
+)
 WAIT_S_MIN = 5
 
 

@@ -264,7 +264,8 @@ class Campaign:
 
     def deploy(self, pipeline, query="", refusals=()):
         division = f"{pipeline.instances} {'filters' if pipeline.has_filters else 'replicas'}"
-        spec, query = pipeline.spec(), query + "&allow_duplicates=true" * pipeline.allows_duplicates
+        # A merge of filter shards keeps only the latest watermark, which counts as a loss of state.
+        spec, query = pipeline.spec(), query + f"&allow_duplicates=true{steps.ALLOW_RESET}" * pipeline.allows_duplicates
         self.note(
             f"deploy {pipeline.name}, revision {pipeline.revision}, {division} {query} {pipeline.mistake}".strip()
         )
@@ -278,10 +279,10 @@ class Campaign:
         for pipeline in group.pipelines:
             pipeline.accepted = pipeline.source()
 
-    def roll_back(self, group, view):
+    def roll_back(self, group, view, query=""):
         """Returns to the version that an earlier API object of the group shows."""
         self.note(f"roll {group.name} back to version {view['version']}")
-        yield from self.call("POST", f"{group.path}/rollback?wait=0", {"version": view["version"]})
+        yield from self.call("POST", f"{group.path}/rollback?wait=0{query}", {"version": view["version"]})
         for pipeline in group.pipelines:
             pipeline.accepted = view["sources"][pipeline.name]
 

@@ -126,7 +126,7 @@ def mistype_sink(test, random, query=""):
     pipeline.mistake = declaration(connector)
     pipeline.revision += 1
     pipeline.generation += is_undisturbed(test, mistype_sink)
-    error = yield from test.deploy(pipeline, query, refusals=[] if query else [CHECK_FAILED])
+    error = yield from test.deploy(pipeline, query + steps.ALLOW_RESET, refusals=[] if query else [CHECK_FAILED])
     check_refusal(test, mistype_sink, error, {pipeline.name})
     if not error:
         yield from endure_mistake(test, random, [pipeline])

@@ -10,6 +10,7 @@ from tests.operations.connectors import server_of
 from tests.operations.pipeline import SIDE, conditions_of
 from tests.operations.rules import KINDS, LATENESS_MS, RETAINED, faulty_program
 
+ALLOW_RESET = "&allow_state_reset=true"
 COORDINATORS, WORKERS = ["c1", "c2", "c3"], ["w1", "w2", "w3"]
 NODES = COORDINATORS + WORKERS
 MACHINES = list(zip(COORDINATORS, WORKERS))
@@ -181,7 +182,10 @@ def resetting_edit(test, random, disturb=None):
     before = pipeline.view
     yield from prepare_reset(test, pipeline)
     pipeline.generation += 1
-    yield from test.deploy(pipeline)
+    if any(placement["has_state"] for placement in pipeline.view["placements"]):
+        refusal = yield from test.deploy(pipeline, refusals=["confirmation_required"])
+        assert refusal and [p["name"] for p in refusal["pipelines"]] == [pipeline.name], "state was discarded unasked"
+    yield from test.deploy(pipeline, ALLOW_RESET)
     if disturb:
         yield from disturb(test, random)
     yield from await_reset(test, pipeline, disturb is not None)
@@ -189,7 +193,7 @@ def resetting_edit(test, random, disturb=None):
         pipeline.group.publish(500)
         yield from prepare_reset(test, pipeline)
         pipeline.generation -= 1
-        yield from test.roll_back(pipeline.group, before)
+        yield from test.roll_back(pipeline.group, before, ALLOW_RESET)
         yield from await_reset(test, pipeline)
 
 
@@ -465,7 +469,7 @@ def abandon_neighbour(test, random):
     pipeline = draw_neighbour(test, group, test.servers)
     yield from test.deploy(pipeline)
     yield random.uniform(0, random.choice([0.01, 0.05, 1]))
-    request = "POST", f"{group.path}/rollback?wait=0&discard_backlog=true", {"version": version}
+    request = "POST", f"{group.path}/rollback?wait=0&discard_backlog=true{ALLOW_RESET}", {"version": version}
     yield from change_neighbours(test, random, group, request, await_removal(test, group, pipeline.name))
     group.pipelines.remove(pipeline)
 

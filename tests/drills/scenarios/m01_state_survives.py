@@ -154,7 +154,9 @@ def update(rig):
     ):
         programs = {**rig.programs, "totals": TOTALS + more}
         spec = {"name": "state", "pipelines": [{"name": name, "source": source} for name, source in programs.items()]}
-        response = rig.cluster.api().put("pipeline-groups/state", spec)
+        response = rig.cluster.api().put(
+            "pipeline-groups/state" + "?allow_state_reset=true" * bool(expected_resets), spec
+        )
         assert response.status == 200, response
         notes = [d["message"] for d in response.json["diagnostics"]]
         rig.drill.check_never(

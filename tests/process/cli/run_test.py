@@ -336,7 +336,7 @@ def test_other_changes_stay_until_the_file_changes_or_is_applied(tmp_path, plant
         os.kill(applier, signal.SIGSTOP)  # The site never sees the edit in effect.
         cli("apply", "site")
         cli("rollback", "site")
-        cli("delete", "pipeline", "site/too-hot")
+        cli("delete", "pipeline", "site/too-hot", "--yes")
         site.api.put("pipelines/site/extra", {"source": "stream Beat = timer(1h)"}).require_success()
         site.api.put("connectors/plant", site.api.get("connectors/plant").json | {"description": "x"}).require_success()
         site.kill()
@@ -483,7 +483,7 @@ def test_a_file_that_is_moved_changes_nothing(tmp_path, plant):
         expect_files(site, ("site/connectors.yaml", "file_overridden"), ("site/sum.vpl", "file_not_applied"))
         assert sorted(site.api.get("pipeline-groups/site").json["sources"]) == ["too-hot", "total"]
         save(site, plant.site / "sum.vpl", scaled(10), "pipeline total: updated")
-        assert perun(tmp_path, "delete", "pipeline", "site/total", "--server", site.url).returncode == 0
+        assert perun(tmp_path, "delete", "pipeline", "site/total", "--yes", "--server", site.url).returncode == 0
         expect_files(site, ("site/connectors.yaml", "file_overridden"), ("site/sum.vpl", "file_overridden"))
         assert list(site.api.get("pipeline-groups/site").json["sources"]) == ["too-hot"]
 

@@ -75,7 +75,7 @@ def test_refused_edits_change_nothing(site, tmp_path):
 
     edits = {name: f'stream Z = E.from(strict, topic: "in/x").to({name}, topic: "z")' for name in names}
     edits["filter"] = rule("filter", "secret", source="strict")
-    found = failures(put_group(site, edits))
+    found = failures(put_group(site, edits, "wait=0&allow_state_reset=true"))
     assert set(found) == set(causes) and all(cause in found[name] for name, cause in causes.items()), found
     response = site.put(
         "right", rule("right", source="strict"), "allow_duplicates=true", worker_selector={"zone": "nowhere"}
@@ -88,7 +88,7 @@ def test_refused_edits_change_nothing(site, tmp_path):
     assert epochs == {name: site.placement(name)["epoch"] for name in names}
     site.publish()
     site.check(*names)
-    assert site.put("right", edits["right"]).status == 200
+    assert site.put("right", edits["right"], "wait=9&allow_state_reset=true").status == 200
     broker.stop()
 
 

@@ -381,7 +381,7 @@ def test_no_output_and_no_worker_file_contains_a_secret(tmp_path):
         counts.check()
 
         for number, source in enumerate(bad_edits(secrets["bad edit"], cluster.broker, plant.db.port)):
-            response = api.put("pipelines/g/single", {"source": source})
+            response = api.put("pipelines/g/single?allow_state_reset=true", {"source": source})
             assert response.status >= 400, response
             outputs[f"edit {number}"] = response.body
             (tmp_path / f"bad{number}.vpl").write_text(source)

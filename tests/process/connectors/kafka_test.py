@@ -196,7 +196,7 @@ def test_fixes_for_a_topic_with_fewer_partitions_skip_no_record(scene):
     scene.send(2)
     wait_causes("recreated", "recreated", "set shards to 2")
     scene.settings = {"shards": 2}
-    scene.update(source)
+    scene.update(source, "?allow_state_reset=true")  # The position is lost, so the change may skip records.
     wait_causes("recreated", "recreated")
     scene.configure(on_data_loss="continue")
     scene.expect(range(5))

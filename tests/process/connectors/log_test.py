@@ -60,6 +60,11 @@ def keyed(scene, rule):
     return f"{scene.source()}.partition_by({scene.log.key if scene.log.kind == 'kafka' else 'topic()'}){rule}"
 
 
+def consent(scene):
+    """A split of Kafka partitions resets the state, because a key does not determine its partition."""
+    return f"allow_state_reset={str(scene.log.kind == 'kafka').lower()}"
+
+
 def statuses(scene):
     return [placement["status"] for placement in scene.api.get(f"pipeline-groups/{scene.name}").json["placements"]]
 
@@ -74,7 +79,7 @@ def test_changed_shards_continue_at_the_commits(scene, log, rule):
     scene.deploy_program(keyed(scene, rule))
     for scene.settings, count in (split_of(scene), PARTITIONS), (log.single_shard, 1):
         scene.send(30)
-        scene.update(keyed(scene, rule))
+        scene.update(keyed(scene, rule), f"?{consent(scene)}")
         wait_for_instances(scene, count)
         scene.expect(range(9, scene.sent))
 
@@ -83,7 +88,7 @@ def test_changed_shards_continue_at_the_commits(scene, log, rule):
 def test_split_and_merge_under_load_process_each_record_once(scene, log, rule):
     def change_shards():
         for scene.settings, count in [(split_of(scene), PARTITIONS), (log.single_shard, 1)] * 2:
-            scene.update(keyed(scene, rule))
+            scene.update(keyed(scene, rule), f"?{consent(scene)}")
             wait_for_instances(scene, count)
 
     scene.deploy_program(keyed(scene, rule))
@@ -174,7 +179,7 @@ def split_with_failing_sink(scene, rule):
     scene.send(9)
     wait_until(lambda: scene.web.requests, 30, "a request")
     scene.settings = split_of(scene)
-    scene.update(keyed(scene, rule), "?wait=0")
+    scene.update(keyed(scene, rule), f"?wait=0&{consent(scene)}")
     is_updated.set()
     wait_for_rollout(scene)
 

@@ -426,6 +426,36 @@ def test_edit_and_rollback_ask_before_they_reset_state(single, page):
     page.wait_text("Roll back", "#back")
     page.run("document.querySelector('#back').click()")
     page.wait_text("the state of sum(ml) in Total is reset", "dialog[open]")
+    page.run("document.querySelector('#sure').click()")
+    page.wait_text("Version 1 restored as version 3", "#head")
+    page.run("location.hash = '#/events'")
+    page.wait_text("Group g was changed: p changed", "main")
+    page.wait_text("earlier version: p changed", "main")
+
+
+def test_rollback_asks_again_about_state_that_arises_during_its_question(single, page):
+    def rules(stream):
+        return [{"name": "p", "source": f"stream {stream} = Pour.aggregate(n: count())"}]
+
+    api = single.api()
+    for stream in "Old", "New":
+        api.put("pipeline-groups/g?wait=9", {"pipelines": rules(stream)}).require_success()
+    page.open(f"{single.coordinators[0].url}/ui/#/g/g")
+    page.wait_text("create by anonymous", "#versions")
+    page.run("document.querySelector('[data-version=\"1\"]').click()")
+    for button, version in ("#stay", 2), ("#sure", 3):
+        page.wait_text("Roll back", "#back")
+        page.run("document.querySelector('#back').click()")
+        page.wait_text("Roll back to version 1 of g?", "dialog[open]")
+        assert "discards state" not in page.text("dialog[open]")
+        api.post("pipeline-groups/g/inject", {"event_type": "Pour"}).require_success()
+        wait_until(lambda: api.get("pipelines/g/p").json["has_state"], what="state")
+        page.run("document.querySelector('#sure').click()")
+        page.wait_text("the state of aggregate in New is discarded", "dialog[open]")
+        page.run(f"document.querySelector('{button}').click()")
+        wait_until(lambda: "Rolling back" not in page.text("#head"), what="the outcome")
+        assert api.get("pipeline-groups/g").json["version"] == version
+        api.post("pipeline-groups/g/reset-state?wait=9").require_success()
 
 
 def test_editor_shows_why_an_edit_is_refused(single, page):

@@ -248,7 +248,7 @@ def test_doctor_has_one_note_whose_acknowledgement_is_permanent(tmp_path):
         building.broker.restart()
         with building.site:
             for name in "first", "energy", "fan", "offline", "room":
-                building.perun("delete", "pipeline", f"site/{name}")
+                building.perun("delete", "pipeline", f"site/{name}", "--yes")
             await_health_check("second")
             assert notes() == []
 

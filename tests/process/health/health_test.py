@@ -517,7 +517,7 @@ def full_state(rule):
     rule.publish(*[{"k": k, "pad": "x" * 4000} for k in range(300)])
     rule.expect("state_at_limit")
     rule.expect("state_overflow")
-    rule.deploy(source.replace("window(2)", "window(1h)"))
+    rule.deploy(source.replace("window(2)", "window(1h)"), query="&allow_state_reset=true")
     rule.expect_cleared("state_at_limit")
     rule.expect("state_changed", "the update changed S", 1)
     rule.acknowledge("state_changed")
@@ -655,7 +655,7 @@ def split_state(rule):
     rule.wait(lambda _: rule.cluster.api().get(rule.path).json["status"] == "running", "both replicas")
     rule.publish(*({"id": n, "items": [{"id": k} for k in range(8)]} for n in range(8)))
     rule.expect("state_split", "overrides the partition key `id`")
-    rule.deploy(FROM + counts, **spec)
+    rule.deploy(FROM + counts, query="&allow_state_reset=true", **spec)
     rule.expect_cleared("state_split")
 
 

@@ -73,9 +73,9 @@ def wait_for_shards(cluster, count):
     wait_until(is_finished, 60, f"{count} shards", every=0.05)
 
 
-def rescale(cluster, replicas, source=PROGRAM):
+def rescale(cluster, replicas, source=PROGRAM, query=""):
     """Changes the number of replicas and returns the warnings about state resets."""
-    response = cluster.api().put("pipeline-groups/g?wait=9&allow_duplicates=true", group(replicas, source))
+    response = cluster.api().put(f"pipeline-groups/g?wait=9&allow_duplicates=true{query}", group(replicas, source))
     response.require_success()
     wait_for_shards(cluster, replicas)
     return [d["message"] for d in response.json["diagnostics"] if "is reset" in d["message"]]
@@ -245,7 +245,7 @@ def test_unavoidable_state_reset_is_predicted_and_reported():
     with Cluster(coordinators=1, workers=1) as cluster:
         sums, events = deploy(cluster, 2, source)
         assert cluster.api().post("explain", group(3, source)).json["pipelines"][0]["keeps_state"] is False
-        assert rescale(cluster, 3, source) == [
+        assert rescale(cluster, 3, source, "&allow_state_reset=true") == [
             "the state of `Sums` is reset because its keys do not determine their new shard"
         ]
         assert reset_causes(cluster, 2) == {"the update changed the partitioning of Sums"}

@@ -94,8 +94,8 @@ class Plant:
 
         return wait_until(placements, 60, f"{count} instances with standbys", every=0.05)
 
-    def deploy(self, sites, source=TOTALS):
-        self.api.put("pipeline-groups/g?wait=9&allow_duplicates=true", spec(sites, source)).require_success()
+    def deploy(self, sites, source=TOTALS, query=""):
+        self.api.put(f"pipeline-groups/g?wait=9&allow_duplicates=true{query}", spec(sites, source)).require_success()
         return self.settled(len(sites) or 1)
 
     def run(self, *argv, stdin=None):
@@ -158,7 +158,7 @@ def test_unchanged_shards_keep_running_when_others_change(cluster, plant):
     assert "will keep running" in (added := plant.diff("dcba")) and "discarded" not in added
     assert '"plant/a/#" is removed and no longer read, and its state is discarded' in plant.diff("dcb")
     with plant.publishing("bc"):
-        assert identities(plant.deploy("dcb")) == first
+        assert identities(plant.deploy("dcb", query="&allow_state_reset=true")) == first
     plant.publish("a")
     del plant.expected["a"][-2 * DEVICES :]
     plant.check("bcd")

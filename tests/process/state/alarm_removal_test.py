@@ -37,7 +37,7 @@ class AlarmSite(Site):
     def edit(self, source, wait=9, **settings):
         other = NEIGHBOR if self.is_shared else {"source": NEIGHBOR.replace("tanks", "silos"), "feed": "other"}
         pipelines = {"p": {"source": source, **settings}, "other": other}
-        self.put_group(pipelines, f"wait={wait}&allow_duplicates=true").require_success()
+        self.put_group(pipelines, f"wait={wait}&allow_duplicates=true&allow_state_reset=true").require_success()
 
     def run(self, source):
         self.edit(source)
@@ -103,7 +103,7 @@ def test_edits_resets_and_deletions_with_a_standby_in_sync(new_site, is_shared):
     stateful.wait_moved(site.cluster, pair[0].id)
     set_levels(site.cluster, KEYS[:5], 50)
     site.expect_all("AC", "cleared", KEYS[:5])
-    result = perun(site.cluster, "delete", "pipeline", "g/p")
+    result = perun(site.cluster, "delete", "pipeline", "g/p", "--yes")
     assert (result.returncode, result.stderr) == (0, "")
     site.expect_all("AC", "removed", KEYS[5:])
 
@@ -195,7 +195,7 @@ def test_a_forced_deletion_waits_for_a_slow_sink_and_logs_what_a_failed_one_miss
 
 
 @both_feeds
-@pytest.mark.parametrize("target", [("pipeline", "g/p"), ("group", "g")], ids=["pipeline", "group"])
+@pytest.mark.parametrize("target", [("pipeline", "g/p", "--yes"), ("group", "g")], ids=["pipeline", "group"])
 def test_an_accepted_deletion_outlasts_an_outage_and_a_crash(new_site, is_shared, target):
     """The outage of a webhook is unknown until the first `removed` is sent."""
     site = new_site(is_shared, workers=1 + is_shared)

@@ -252,7 +252,7 @@ def test_a_rule_that_is_missing_from_the_copy_of_its_feed_reports_one_loss(sourc
             worker.kill()
         else:
             spec = {"name": "g", "pipelines": [{"name": "kept", "source": rule("kept")}]}
-            api.put("pipeline-groups/g?wait=9", spec).require_success()
+            api.put("pipeline-groups/g?wait=9&allow_state_reset=true", spec).require_success()
             wait_until(lambda: list(cluster.placements_of("g")) == ["kept"], 60, "the deletions")
             # The start of a new rule is committed to the journal, after the removals.
             spec["pipelines"].append({"name": "new", "source": rule("new")})

@@ -54,8 +54,8 @@ class Scene:
         assert response.status < 300, response
         return response
 
-    def edit(self, number, program=PROGRAM):
-        self.put(revision(number, program))
+    def edit(self, number, program=PROGRAM, query=""):
+        self.put(revision(number, program), query=query)
         self.wait_revision(number)
 
     def wait_revision(self, number):
@@ -175,7 +175,7 @@ stream Notes = Note.from(far, topic: "notes")
 def test_journals_replay_the_edits(stack, tmp_path):
     scene = Scene(stack, tmp_path)
     for number in 1, 2:
-        scene.edit(number, PROGRAM + KEYED * (number % 2))
+        scene.edit(number, PROGRAM + KEYED * (number % 2), "&allow_state_reset=true")
     primary, standby = scene.pair
     for worker in scene.cluster.workers:
         worker.kill()
@@ -274,7 +274,7 @@ def test_reset_keeps_the_standby_which_then_has_the_empty_state(stack, tmp_path)
 def test_standby_stays_while_a_removed_session_drains(stack, tmp_path):
     """The messages that the removed session had queued must reach the same streams on both workers."""
     scene = Scene(stack, tmp_path, PROGRAM + 'stream Wide = Any.from(mq, topic: "in/#").aggregate(n: count())\n')
-    scene.edit(1)
+    scene.edit(1, query="&allow_state_reset=true")
     wait_until(lambda: len(scene.cluster.events_of("placement_running")) == 2, 30, "the end of the update")
     scene.assert_same_pair()
     scene.kill_primary()

@@ -48,11 +48,11 @@ class Plant:
         self.client.loop_start()
         stack.callback(self.client.loop_stop)
 
-    def deploy(self, source, names, seconds):
+    def deploy(self, source, names, seconds, query=""):
         rules = [
             {"name": n, "source": (SOURCE + source).replace("NAME", n).replace("SECONDS", f"{seconds}s")} for n in names
         ]
-        self.cluster.api().put("pipeline-groups/g?wait=9", {"pipelines": rules}).require_success()
+        self.cluster.api().put(f"pipeline-groups/g?wait=9{query}", {"pipelines": rules}).require_success()
         self.cluster.wait_running()
 
     def send(self, n, **qos_by_name):
@@ -147,7 +147,7 @@ def test_the_standby_continues_with_the_marks_of_an_edit(stack, tmp_path, names)
     plant.deploy(SUM + EDITED % "a", names, 8)
     pair(plant.cluster)
     plant.send(1, p=1)
-    plant.deploy(SUM + EDITED % "b", names, 8)
+    plant.deploy(SUM + EDITED % "b", names, 8, query="&allow_state_reset=true")
     plant.send(2, p=1)
     primary, _ = pair(plant.cluster)
     primary.kill()

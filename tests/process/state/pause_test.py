@@ -307,7 +307,7 @@ def test_pause_ends_with_its_pipeline(rig):
     deploy(cluster, p=SUMS, neighbour=INPUT)
     run(cluster, "pause", "g/p")
     assert cluster.api().post("pipeline-groups/g/pause?pipeline=typo").json["code"] == "pipeline_not_found"
-    run(cluster, "delete", "pipeline", "g/p", "--discard-backlog")
+    run(cluster, "delete", "pipeline", "g/p", "--discard-backlog", "--yes")
     assert deploy(cluster, p=SUMS, neighbour=INPUT) == "running"
     source.publish(5)
     assert results.wait_distinct(5)

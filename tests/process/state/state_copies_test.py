@@ -275,7 +275,7 @@ def test_update_moves_the_state_to_the_only_worker_that_has_its_secrets(tmp_path
         target.start()
         pair(cluster)
         program = 'connector own = mqtt(url: "file:url")\n' + PROGRAM.replace("(mq,", "(own,")
-        update(cluster, program, worker_selector={"site": "b"})
+        update(cluster, program, "&allow_state_reset=true", worker_selector={"site": "b"})
         total.feed()
         wait_until(lambda: placement_of(cluster)[:2] == (target.id, "Running"), what="the pipeline to move")
         total.check()
@@ -287,12 +287,13 @@ def test_rollback_finds_the_state_after_a_stateless_version_moved(tmp_path):
     with Cluster(coordinators=1, workers=2) as cluster:
         cluster.add_mqtt_connector("refusing", port=str(strict.port), username="u", password="wrong")
         total, (_, standby) = Sum(cluster), pair(cluster)
+        reset = "&allow_state_reset=true"
         relay = 'stream R = SensorReading.from({}, topic: "other").to({}, topic: "other/out")\n'
-        update(cluster, relay.format("refusing", "refusing"), UNCHECKED, worker_affinity=standby.id)
+        update(cluster, relay.format("refusing", "refusing"), UNCHECKED + reset, worker_affinity=standby.id)
         wait_until(lambda: "authorized" in str(cluster.placements_of("g")["p"]["error"]), what="the refusal")
         cluster.api().post("pipeline-groups/g/rollback?wait=9" + UNCHECKED, {"version": 1}).require_success()
         total.check()
-        update(cluster, relay.format("mq", "mq"), worker_affinity=pair(cluster)[1].id)
+        update(cluster, relay.format("mq", "mq"), reset, worker_affinity=pair(cluster)[1].id)
         wait_until(lambda: journals(cluster) == [], what="all copies to be released")
     strict.stop()
 

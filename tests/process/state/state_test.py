@@ -653,7 +653,8 @@ def test_update_keeps_the_state_of_unchanged_streams():
             + 'stream More = In.window(3).aggregate(n: count()).to(mq, topic: "out/more")\n'
         )
         response = cluster.api().put(
-            "pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": changed}]}
+            "pipeline-groups/g?wait=9&allow_state_reset=true",
+            {"name": "g", "pipelines": [{"name": "p", "source": changed}]},
         )
         assert response.json["status"] == "running"
         notes = [d for d in response.json["diagnostics"] if "state" in d["message"]]
