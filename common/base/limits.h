@@ -5,9 +5,8 @@
 /* ---- HTTP and WebSocket, coordinator and worker ---- */
 #define LIMIT_BODY_BYTES_MAX (1u << 20) /* Default limit for a request body. */
 #define LIMIT_BODY_BATCH_BYTES_MAX (16u << 20) /* Body limit for the inject-batch and events-batch routes. */
-#define LIMIT_BODY_CHECKPOINT_BYTES_MAX \
-    (64u << 20) /* Holds LIMIT_CHECKPOINT_BYTES_MAX in base64, with some escapes. \
-                 */
+/* Holds LIMIT_CHECKPOINT_BYTES_MAX in base64, with some escapes. */
+#define LIMIT_BODY_CHECKPOINT_BYTES_MAX (64u << 20)
 #define LIMIT_URL_BYTES_MAX 4096u
 #define LIMIT_HEADER_BYTES_MAX (8u << 10) /* Size of a single header. */
 #define LIMIT_HEADERS_BYTES_MAX (16u << 10) /* Total size of all headers. */

@@ -1,4 +1,5 @@
 """The cluster or `perun run` as real processes with default options, and the real servers that a deployment uses."""
+import collections
 import contextlib
 import os
 import signal
@@ -7,7 +8,7 @@ import time
 
 from tests.harness.certificates import create_ca
 from tests.harness.cluster import Cluster
-from tests.harness.preload import faulty_sin, full_disk
+from tests.harness.preload import PowerCut, faulty_sin, full_disk
 from tests.harness.process import fatal_errors
 from tests.harness.run_process import RunProcess
 from tests.operations.connectors import servers_of
@@ -23,6 +24,7 @@ class ProcessCluster(contextlib.ExitStack):
         self.folder, self.deployment, self.on_output = folder, deployment, None
         self.started = time.monotonic()
         self.crashing = None  # The worker that a rule is about to crash.
+        self.power, self.kills = {}, collections.Counter()  # By worker.
 
     def open(self):
         certificates = self.folder if self.deployment.has_tls else None
@@ -49,6 +51,10 @@ class ProcessCluster(contextlib.ExitStack):
             worker.home = None
             worker.flags += ["--coordinator", ",".join(urls[i:] + urls[:i]), "--state-dir", self.state_dir(worker.id)]
         self.wall = cluster.add_wall()
+        for worker in cluster.workers:
+            power = self.power[worker.id] = PowerCut(self.folder / f"{worker.id}-power")
+            own = power.env | {"LD_PRELOAD": f"{env['LD_PRELOAD']}:{power.env['LD_PRELOAD']}"}
+            worker.prefix = [*worker.prefix, "env", *(f"{name}={value}" for name, value in own.items())]
         cluster.start()
 
     def state_dir(self, node):
@@ -113,7 +119,11 @@ class ProcessCluster(contextlib.ExitStack):
         self.process(node).start()
 
     def kill(self, node):
+        """Every second kill of a worker is a power failure, which also loses its unsynced writes."""
         self.process(node).kill()
+        self.kills[node] += 1
+        if node in self.power and self.kills[node] % 2 == 1:
+            self.power[node].cut(self.state_dir(node))
 
     def terminate(self, node):
         self.process(node).signal(signal.SIGTERM)
