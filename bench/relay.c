@@ -31,7 +31,7 @@
 
 #define READ_BYTES (256u << 10)
 #define BATCH 256u /* Maximum number of messages that the stub encodes per write. */
-/* Send window if the client sets no Receive Maximum. Matches the lowest default of `inflight`. */
+/* Send window if the client sets no Receive Maximum. Matches the default of Mosquitto. */
 #define STUB_WINDOW 20u
 #define PAYLOAD_BYTES 150
 

@@ -202,7 +202,7 @@ def stub_program(ports, qos, inflight):
 def against_stub(directory, qos, count, name="", inflight=None, brokers=1, style=(), inputs=None):
     """Measures one worker's throughput against stub brokers, with a filter that passes half of the messages.
 
-    At QoS 1, the worker waits for the broker after every `inflight` messages. With the default of 20, the core goes
+    At QoS 1, the worker waits for the broker after every `inflight` messages. With a small value, the core goes
     idle during that wait, so the result includes the wakeup cost. Several brokers keep the core busy. `inputs` sets the
     QoS of the inputs if it differs from the program's QoS."""
     prefix = f"stub.qos{qos}{name}"

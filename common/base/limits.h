@@ -130,6 +130,11 @@
 #define LIMIT_BUFFER_FREE_DISK_BYTES (UINT64_C(256) << 20) /* Backlogs leave this much for journals and the system. */
 /* Overlapping topic filters per pipeline and connector. Each needs its own connection. */
 #define LIMIT_OVERLAPPING_FILTERS_MAX 32u
+/* The outputs that a feed sends on an MQTT connection beyond the last one whose delivery it has committed. A reader
+ * stores as many identities per series, so that it recognizes every repeat. */
+#define LIMIT_REPEATED_OUTPUTS_MAX 4096u
+#define LIMIT_ORIGIN_SERIES_MAX 1024u /* The series of which one source stores identities. */
+#define LIMIT_ORIGINS_MAX (1u << 19) /* The identities of one source. Each takes 8 bytes of every snapshot. */
 /* Stopped pipelines whose epochs a worker retains in order to reject late commands. */
 #define LIMIT_STOPPED_PIPELINES_MAX 1000u
 #define LIMIT_MIGRATION_RETENTION_MS (24u * 3600u * 1000u)
@@ -156,6 +161,8 @@
 #define LIMIT_BACKUP_BYTES_MAX (1u << 30) /* The configuration in a backup, which is read and written as a whole. */
 #define LIMIT_STATE_PART_BYTES (3u << 19) /* One part of exported state. A multiple of 3, for base64. */
 #define LIMIT_COMMAND_BYTES_MAX (4u << 20) /* Fits a 1 MiB pipeline group and its placements, with a margin. */
+#define LIMIT_COUNTED_PIPELINES_MAX 1000u /* The pipelines that one command gives a feed. Further commands follow. */
+#define LIMIT_CHAINS_CPU_S 300u /* For compiling the pipelines of all groups, to find the readers of their outputs. */
 #define LIMIT_RAFT_NODES_MAX 16u
 /* Client writes are rejected below this much free disk space, which equals two log segments and their mirrors. */
 #define LIMIT_STORAGE_FREE_BYTES_MIN (16u << 20)

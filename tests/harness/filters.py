@@ -4,7 +4,7 @@ import itertools
 from .load import Sink, Source, settle
 from .process import wait_until
 
-# The default limit of unacknowledged inputs per pipeline. It bounds the duplicates after a kill without a backlog.
+# The unacknowledged inputs that a pipeline may have without a backlog. They bound the duplicates after a kill.
 INFLIGHT = 40
 # The default limit of unacknowledged outputs per pipeline. With a backlog, they can be duplicated too.
 WINDOW = 256
@@ -15,9 +15,9 @@ def filter_program(topic_in, topic_out):
     return f'stream Hot = SensorReading.from(mq, topic: "{topic_in}").where(temperature > 50.0).to(mq, topic: "{topic_out}")\n'
 
 
-def deploy_filters(cluster, count=4, api=None):
+def deploy_filters(cluster, count=4, api=None, **params):
     """Deploys a group of `count` filter pipelines. Returns a map from input topic to output topic."""
-    cluster.add_mqtt_connector(api=api)
+    cluster.add_mqtt_connector(api=api, **params)
     pairs = {f"in/{n}": f"out/{n}" for n in range(count)}
     cluster.deploy("filters", {f"p{n}": filter_program(*pair) for n, pair in enumerate(pairs.items())}, api)
     return pairs

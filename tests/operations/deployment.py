@@ -43,8 +43,8 @@ class Rule:
 
     @property
     def has_relay(self):
-        """True if the rule publishes events for other rules. Their results are exact only with QoS 2."""
-        return self.may_share and "qos2" in self.sinks
+        """True if the rule publishes events for other rules. At QoS 1, only its identities keep their results exact."""
+        return self.may_share and ("qos2" in self.sinks or ("qos1" in self.sinks and KINDS[self.kind].has_state))
 
     def __str__(self):
         path = f"{self.source} -> {self.kind} -> {' + '.join(self.sinks)}"

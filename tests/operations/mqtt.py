@@ -63,8 +63,10 @@ class Reader:
         return found
 
 
-def publish_properties(subscription_id):
+def publish_properties(subscription_id, identity):
     properties = bytes([SUBSCRIPTION_ID]) + varint(subscription_id) if subscription_id else b""
+    if identity:
+        properties += bytes([USER_PROPERTY]) + string("perun-id") + string(identity)
     return varint(len(properties)) + properties
 
 
@@ -94,8 +96,9 @@ class Session:
         self.queue, self.inflight, self.unreleased = collections.deque(), {}, {}
         self.last_id, self.window = 0, INFLIGHT_MAX
 
-    def publish(self, topic, payload, is_retained=False, subscription_id=None):
-        self.queue.append((string(topic), publish_properties(subscription_id) + payload, QOS_1 | is_retained * RETAIN))
+    def publish(self, topic, payload, is_retained=False, subscription_id=None, identity=None):
+        properties = publish_properties(subscription_id, identity)
+        self.queue.append((string(topic), properties + payload, QOS_1 | is_retained * RETAIN))
 
     def take_output(self):
         while self.queue and len(self.inflight) < self.window:
@@ -147,9 +150,9 @@ class BrokerSession(Session):
     def forward(self, topic_filter, message, is_retained):
         options, subscription_id = self.subscriptions[topic_filter]
         if options & 3:
-            self.publish(message.topic, message.payload, is_retained, subscription_id)
+            self.publish(message.topic, message.payload, is_retained, subscription_id, message.identity)
         else:
-            body = string(message.topic) + publish_properties(subscription_id) + message.payload
+            body = string(message.topic) + publish_properties(subscription_id, message.identity) + message.payload
             self.output += packet(PUBLISH, body, is_retained * RETAIN)
 
 

@@ -401,7 +401,8 @@ def program(rule, revision=0, generation=0):
     if rule.upstream:
         source += f'stream Upstream = Link.from(mq, topic: "relay/{rule.upstream}")\n'
     if rule.has_relay:
-        relay = f'.to(mq, topic: "relay/{rule.name}", qos: 2, payload: {{n: n, k: k}})'
+        qos = 1 if "qos1" in rule.sinks and KINDS[rule.kind].has_state else 2
+        relay = f'.to(mq, topic: "relay/{rule.name}", qos: {qos}, payload: {{n: n, k: k}})'
         source += f'stream Relay = In.where(v == {RELAYED} and topic(2) == "0"){relay}\n'
     for stream, body in streams_of(rule).items():
         label = f"{stream}_{revision}" if stream == "Revision" else stream

@@ -12,7 +12,8 @@ REPORTED_S_MAX = 5
 
 def run(drill):
     # Use the full event rate even in a quick run, so that the queue fills before the worker is declared lost.
-    with FilterRig(drill, rate=EVENTS_S, broker_extra=f"max_queued_messages {QUEUE}\n", is_numbered=True) as rig:
+    limits = {"broker_extra": f"max_queued_messages {QUEUE}\n", "connector": {"inflight": str(INFLIGHT)}}
+    with FilterRig(drill, rate=EVENTS_S, is_numbered=True, **limits) as rig:
         for _ in drill.repeat():
             victim = rig.loaded_worker()
             rig.freeze(victim)

@@ -134,9 +134,10 @@ def test_two_source_connections_share_the_quota(scene):
 
 
 @pytest.mark.parametrize(
-    "params, inflight", [("qos: 1", 40), ('dead_letter_topic: "l"', 1024), ('dead_letter_topic: "l", inflight: 7', 7)]
+    "params, inflight",
+    [("qos: 1", 32768), ('dead_letter_topic: "l"', 32768), ('dead_letter_topic: "l", inflight: 7', 7)],
 )
-def test_dead_letter_topic_raises_the_default_receive_maximum(scene, params, inflight):
+def test_receive_maximum_is_wide_unless_inflight_is_set(scene, params, inflight):
     sent = []
     scene.bridge.to_target = lambda data: sent.append(data) or data
     scene.run(1, 1, params)

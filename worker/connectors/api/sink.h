@@ -18,5 +18,6 @@ struct sink_ops {
     /* The acknowledgement of an input cannot overtake earlier outputs on the same connection. If false, the runtime
      * delays it until those outputs have settled. */
     bool orders_acks;
+    bool limits_repeats; /* A failure may repeat at most LIMIT_REPEATED_OUTPUTS_MAX outputs. */
     const char *downgraded_fix; /* Advice for the user after on_downgraded. */
 };

@@ -13,6 +13,9 @@ struct progress_ops {
     struct progress *(*create)(void);
     /* Records an input. Returns false for a redelivery that the state already contains. */
     bool (*advance)(struct progress *progress, const struct connection_message *message);
+    /* Records the origin of an input that has one. Returns false if its publisher has repeated it. NULL if the source
+     * reads no origins. */
+    bool (*add_origin)(struct progress *progress, const struct connection_message *message);
     void (*on_connected)(struct progress *progress); /* Later inputs belong to a new connection. */
     void (*trim)(struct progress *progress, uint64_t unconfirmed_count); /* See on_acks_confirmed. */
     void (*save)(const struct progress *progress, struct bytes_buffer *out);

@@ -5,7 +5,9 @@
 #include "common/base/url.h"
 #include "worker/connectors/api/credential_files.h"
 
-#define INFLIGHT_DEFAULT 20u /* The native client raises it for some programs. */
+/* A broker drops messages when its queue is full, and messages in flight do not count towards that queue. Half of the
+ * packet ids remain for queued messages. */
+#define INFLIGHT_DEFAULT 32768u
 #define SESSION_EXPIRY_MIN_S 3600u /* See mqtt_options.session_expiry_min_s. */
 #define WINDOW_DEFAULT 64u /* Larger windows are slower, because Paho searches its lists for each message. */
 

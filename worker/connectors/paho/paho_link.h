@@ -39,6 +39,7 @@ struct paho_event {
 struct paho_message { /* Header of a queue record. The topic, the payload and the headers follow. */
     uint64_t received_ns;
     uint64_t position; /* Counts the link's messages from 1. */
+    struct output_id origin;
     uint32_t generation; /* See paho_event. */
     uint32_t subscription, subscriptions_count; /* See mqtt_publish. */
     uint32_t payload_bytes, headers_bytes;

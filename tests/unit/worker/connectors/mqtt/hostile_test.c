@@ -256,7 +256,8 @@ TEST(inputs_beyond_the_receive_maximum_are_processed_and_counted)
     script_broker_open(&script);
     script_broker_set(&script, SCRIPT_BYTES_AFTER_SUBACK, bytes_of(flood, sizeof flood), false);
     rig_open_owner(&rig);
-    CHECK_INT(start(&rig, &script, 1), 0);
+    struct broker broker = {.port = script.port};
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = PASS, .broker = &broker, .inflight = "20"}), 0);
     CHECK(until_received(&rig, FLOOD));
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK_INT(atomic_load(&script.connections), 1);
