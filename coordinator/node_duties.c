@@ -193,6 +193,7 @@ void node_duties(struct node *node)
         propose_duty(node, scaling_seeded(node));
         propose_duty(node, plan_retention(node->control, clock_wall_ms(), node->config.id));
         propose_duty(node, format_raised(node));
+        propose_duty(node, node_chains_next(node));
         propose_duty(node, node_state_check_next(node));
     }
     put_own_member(node);

@@ -16,7 +16,7 @@ enum feed_reason {
 struct feed_context {
     bool is_stateful; /* The engine has state for this program. */
     bool is_declined; /* The pipeline has the setting `feed: none`. It overrides only FEED_FOR_SINKS. */
-    bool is_requested; /* The pipeline has a duration in its setting `history`. */
+    bool is_requested; /* The pipeline has a duration in its setting `history`, or a rule counts its outputs. */
     const struct vpl_connector *dead_letters; /* The dead letter connector of the group, or NULL. */
 };
 

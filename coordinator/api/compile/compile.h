@@ -50,6 +50,10 @@ MUST_CHECK int compile_group(struct compiled *out, const struct control *control
 void compiled_free(struct compiled *compiled);
 void compile_failure_free(struct compile_failure *why);
 
+/* Compiles the pipelines of all groups. Fills an OUTPUTS_COUNTED command with those whose spec_reads.is_counted must
+ * change. The command borrows from `control`. */
+void compile_counted_outputs(struct command *out, const struct control *control);
+
 /* True if the update moves the deployed pipeline into or out of a shared feed. `group` may be NULL. */
 bool compile_changes_feed(const struct group *group, const struct spec_pipeline *next);
 /* Returns true if a replica of the group's pipeline with this index has reported that it holds state. */

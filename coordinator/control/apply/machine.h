@@ -334,6 +334,7 @@ int apply_sync_withdrawn(struct change *change, const struct command_sync_withdr
 void copies_on_restart(struct change *change, struct worker *worker, uint64_t boot);
 int apply_copies_listed(struct change *change, const struct command_copies_listed *cmd);
 int apply_state_awaited(struct change *change, const struct command_state_awaited *cmd);
+int apply_outputs_counted(struct change *change, const struct command_outputs_counted *cmd);
 int apply_step_expired(struct change *change, const struct command_step_expired *cmd);
 int apply_migration_finished(struct change *change, const struct command_migration_finished *cmd);
 

@@ -224,6 +224,39 @@ int apply_step_expired(struct change *change, const struct command_step_expired 
     return 0;
 }
 
+/* ---- Counted outputs ---- */
+
+static void set_counted(struct change *change, struct group *group, uint32_t at, bool is_counted)
+{
+    struct spec_pipeline next = group->spec->pipelines.items[at];
+    struct program_view view = program_view_in(group->spec, group->connectors, at);
+    next.reads.is_counted = is_counted;
+    view.pipeline = &next;
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        struct instance *instance = group->instances.items[i];
+        if (instance->pipeline != at || is_unstarted(instance) || !instance_must_update(instance, view)) continue;
+        update_pin_program(instance);
+        instance->roll = ROLL_WAITING;
+    }
+    group->spec->pipelines.items[at].reads.is_counted = is_counted;
+    rollout_begin(change, group);
+}
+
+int apply_outputs_counted(struct change *change, const struct command_outputs_counted *cmd)
+{
+    int rc = ERR_STALE;
+    for (uint32_t i = 0; i < cmd->pipelines.count; i++) {
+        const struct command_counted *item = &cmd->pipelines.items[i];
+        struct group *group = item->group_id == NULL ? NULL : map_get_cstr(&change->c->groups, item->group_id);
+        if (group == NULL || group->version != item->version || item->pipeline >= group->spec->pipelines.count ||
+            group_is_being_deleted(group))
+            continue;
+        set_counted(change, group, item->pipeline, item->is_counted);
+        rc = 0;
+    }
+    return rc;
+}
+
 /* ---- Connectors ---- */
 
 /* A removed instance keeps the address and the ids of its broker sessions. It follows other changes, which may repair

@@ -40,7 +40,10 @@ bool instance_must_update(const struct instance *instance, struct program_view n
     bool has_old_contents = instance->program != NULL && instance->program->contents.count > 0;
     /* The subscriptions of an instance that is not running are unknown. */
     bool is_starting = instance->program != NULL && instance->status != INSTANCE_RUNNING;
-    return instance_is_draining(instance) || has_old_contents || is_starting ||
+    /* A new reader must not end a quarantine. The instance gets its feed with the release. */
+    bool changes_feed = instance_spec(instance)->reads.is_counted != next.pipeline->reads.is_counted &&
+                        !instance_is_quarantined(instance);
+    return instance_is_draining(instance) || has_old_contents || is_starting || changes_feed ||
            !program_views_equal(instance_program(instance), next);
 }
 

@@ -213,7 +213,7 @@ def test_broker_drops_of_several_pipelines_are_shown_once(page):
             re.sub("max_queued_messages .*", "", cluster.broker.config.read_text()) + settings
         )
         cluster.broker.restart()
-        deploy_filters(cluster, 2)
+        deploy_filters(cluster, 2, inflight="40")
         cluster.broker.process.wait_line("'$SYS/broker/publish/messages/dropped'")
         cluster.workers[0].process.freeze()
         source = Source(cluster.broker.port, ["in/0", "in/1"]).publish(6000)

@@ -71,7 +71,10 @@ def test_results_are_exact_when_the_primary_dies_with_a_wide_window_in_flight():
 def test_new_outputs_do_not_collide_with_unreleased_ones_after_a_loss_of_state(
     tmp_path, before, unreleased, is_deleted
 ):
-    flags = {"worker_flags": ["--state-dir", tmp_path], "coordinator_flags": ["--state-wait", "1"]}
+    flags = {
+        "worker_flags": ["--state-dir", tmp_path, "--state-sync=false"],
+        "coordinator_flags": ["--state-wait", "1"],
+    }
     with Cluster(coordinators=1, workers=1, **flags) as cluster:
         bridge, worker, responses = Bridge(cluster.broker.port).open(), cluster.workers[0], bytearray()
         cluster.add_mqtt_connector()
