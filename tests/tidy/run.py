@@ -210,6 +210,7 @@ RUNTIME_INTERFACE = {
     "worker/runtime/runner.h",
     "worker/runtime/state/alarms.h",
     "worker/runtime/state/copy_program.h",
+    "worker/runtime/state/queue_export.h",
     "worker/runtime/state/reshard.h",
     "worker/runtime/state/snapshot.h",
 }
@@ -217,7 +218,7 @@ RUNTIME_INTERFACE = {
 ONLY_FILES = {
     ("cli", "coordinator"): {"coordinator/node.h", "coordinator/options.def", "coordinator/backup_archive.h"},
     ("cli", "worker"): {"worker/node.h", "worker/options.def"},
-    ("cli", "worker/host"): {"worker/host/backfill.h"},
+    ("cli", "worker/host"): {"worker/host/backfill.h", "worker/host/salvage.h"},
     ("coordinator/sessions", "raft"): {"raft/status.h"},
     ("coordinator", "common/engine"): {
         f"common/engine/diagnose/{name}.h" for name in ("alarm_plot", "comparison", "explanation")
