@@ -25,6 +25,7 @@ struct worker_node {
     struct net_loop *loop;
     int state_dir_fd; /* Holds the lock on --state-dir, or is -1. */
     char *state_dir; /* The directory in use, or NULL if the worker has no disk. */
+    uint64_t folder; /* Identifies state_dir. See common/model/state_folder.h. */
     struct host *host;
     struct watchdog *watchdog;
     struct worker_backend backend;

@@ -162,6 +162,7 @@ static void on_fill_heartbeat(void *self, struct arena *arena, struct wire_heart
     heartbeat->withdrawals = host_withdrawals();
     heartbeat->pipelines = f.pipelines;
     heartbeat->pipelines_count = f.count;
+    heartbeat->folder = node->folder;
     heartbeat->conditions_count = host_list_conditions(node->host, arena, &heartbeat->conditions);
     uint32_t copies = host_list_copies(node->host, arena, &heartbeat->copies);
     heartbeat->copies_count = copies < WIRE_COPIES_MAX ? copies : WIRE_COPIES_MAX;

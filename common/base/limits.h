@@ -160,6 +160,7 @@
 /* ---- Raft ---- */
 #define LIMIT_BACKUP_BYTES_MAX (1u << 30) /* The configuration in a backup, which is read and written as a whole. */
 #define LIMIT_STATE_PART_BYTES (3u << 19) /* One part of exported state. A multiple of 3, for base64. */
+#define LIMIT_ASIDE_LISTED_MAX 50u /* Journals set aside that a worker lists. Others appear as these are deleted. */
 #define LIMIT_COMMAND_BYTES_MAX (4u << 20) /* Fits a 1 MiB pipeline group and its placements, with a margin. */
 #define LIMIT_COUNTED_PIPELINES_MAX 1000u /* The pipelines that one command gives a feed. Further commands follow. */
 #define LIMIT_CHAINS_CPU_S 300u /* For compiling the pipelines of all groups, to find the readers of their outputs. */

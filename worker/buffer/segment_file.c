@@ -205,14 +205,23 @@ void segment_files_remove_all(const char *directory)
     (void)rmdir(directory);
 }
 
-void segment_files_link(const char *path, const char *to)
+static bool copy_file(const char *from, const char *to, uint64_t id)
+{
+    OWNED(bytes_buffer) content = {0};
+    return segment_file_append(from, id, &content) == 0 && segment_file_write(to, id, bytes_buffer_view(&content));
+}
+
+bool segment_files_link(const char *path, const char *to)
 {
     DIR *directory = opendir(path);
-    if (directory == NULL) return;
+    if (directory == NULL) return errno == ENOENT || errno == ENOTDIR || errno == EACCES; /* None can be deleted. */
     OWNED(text_builder) target = {0};
     uint64_t id;
-    (void)mkdir(to, 0700);
-    for (const char *name; (name = next_file(directory, &id)) != NULL;)
-        (void)!linkat(dirfd(directory), name, AT_FDCWD, path_of(&target, to, id, ""), 0);
+    bool is_kept = mkdir(to, 0700) == 0;
+    for (const char *name; is_kept && (name = next_file(directory, &id)) != NULL;)
+        is_kept = strcmp(name + ID_DIGITS, PARTIAL) == 0 ||
+                  linkat(dirfd(directory), name, AT_FDCWD, path_of(&target, to, id, ""), 0) == 0 ||
+                  copy_file(path, to, id);
     close_directory(directory);
+    return is_kept && segment_files_sync(to);
 }

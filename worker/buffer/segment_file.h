@@ -28,5 +28,5 @@ MUST_CHECK bool segment_files_sync(const char *directory); /* Makes the files wr
 void segment_files_list(const char *directory, struct bytes_buffer *ids); /* Appends. An error shortens the list. */
 void segment_files_remove(const char *directory, struct bytes ids);
 void segment_files_remove_all(const char *directory);
-/* Creates the directory `to` with a hard link to each file, as far as the file system allows. */
-void segment_files_link(const char *directory, const char *to);
+/* Durably creates the directory `to` with a hard link to each file, or with a copy if the file system has no links. */
+bool segment_files_link(const char *directory, const char *to);

@@ -22,6 +22,15 @@ struct stored_copy *slot_touch_copy(const struct pipeline_slot *slot)
     return copy_store_touch(&slot->host->copies, slot->pipeline_id, slot->cluster_id);
 }
 
+bool slot_protect_copy(const struct pipeline_slot *slot)
+{
+    struct copy_store *store = &slot->host->copies;
+    struct run_copy own = copy_store_describe(store, slot_copy(slot));
+    bool is_origin = slot->origin.is_local && slot->origin.epoch != 0;
+    if (!is_origin && run_copy_is_late(&own, &slot->loss)) stored_copy_mark_late(slot_copy(slot));
+    return copy_store_protect(store, slot_copy(slot));
+}
+
 void slot_delete_if_undeployed(const struct pipeline_slot *slot)
 {
     if (slot_has_exported(slot)) return;
@@ -157,10 +166,11 @@ static void read_journal(struct state_job *job)
 
 static void on_journal_read(struct state_job *job)
 {
-    const struct copy_store *store = &job->slot->host->copies;
+    struct copy_store *store = &job->slot->host->copies;
     struct stored_copy *copy = slot_copy(job->slot);
     uint64_t now_ms = clock_monotonic_ms();
     copy->is_reading = false;
+    store->may_have_aside = true; /* See savepoint_read. */
     if (job->rc == 0) {
         /* The reset to a copy that was listed as incomplete has not reported the damage that only a replay finds. */
         bool is_worse =

@@ -104,6 +104,7 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
                                 .has_feed = has_feed(slot) || slot->claim == RUN_CLAIM_READY,
                                 .claim = reported_claim(slot),
                                 .has_state = slot->has_state,
+                                .declares_state = slot->declares_state,
                                 .state_lost = slot->state_lost,
                                 .is_paused = slot->runner != NULL && slot->runner->status.is_paused,
                                 .has_retired_sessions = has_retired_sessions(slot->runner),

@@ -208,6 +208,10 @@ void holders_note_unreadable(struct instance *instance, const struct worker *wor
 void holders_continue_from(struct instance *instance, const struct holder *holder);
 /* Ends the generation. Returns the holder of the newest reachable copy, which starts the next one, or NULL. */
 const struct holder *holders_reset(struct change *change, struct instance *instance);
+/* Records that the instance continues from the copy `kept`, or without any if that is NULL. */
+void holders_record_loss(struct change *change, const struct instance *instance, const struct holder *kept);
+/* Stores the state directory of a worker that has joined before format 11, also for the copies that it is writing. */
+void holders_learn_folder(struct change *change, struct worker *worker, uint64_t folder);
 
 /* ---- restored.c ---- */
 /* Makes the instance wait until all workers have listed their copies from the cluster `cluster_id`. */

@@ -352,7 +352,9 @@ static void plan_lost_worker(struct planner *p, const struct worker *worker)
         add_worker_command(p, COMMAND_WORKER_SETTLED, worker);
     bool is_removable =
         policy->remove_after_ms != 0 && worker->status != WORKER_DRAINING && worker_pipelines(worker) == 0;
-    if (is_removable && is_due(p, worker->lost_at_ms, policy->remove_after_ms))
+    /* Only its address shows that the worker has returned with another state directory. */
+    if (is_removable && is_due(p, worker->lost_at_ms, policy->remove_after_ms) &&
+        (control_replacement_of(p->in->control, worker) == NULL || !copies_may_be_on(p->in->control, worker->id)))
         add_worker_command(p, COMMAND_WORKER_REMOVED, worker);
     else if (worker->status == WORKER_UNHEALTHY && is_due(p, worker->lost_at_ms, policy->forget_after_ms))
         add_worker_command(p, COMMAND_WORKER_DEAD, worker);

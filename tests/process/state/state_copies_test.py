@@ -359,6 +359,8 @@ def test_reset_continues_from_a_spare_that_may_not_run_the_pipeline():
         standby.start()
         shutil.rmtree(cluster.folder / "perun-state" / primary.id)
         primary.start()
+        wait_for_doctor(cluster, "another or an empty state directory")
+        cli(cluster, "release", "g/p")
         total.feed()
         primary.kill()  # The journal of the new generation must be accepted.
         primary.start()
@@ -376,7 +378,9 @@ def test_source_keeps_its_journal_if_the_target_cannot_write_one(tmp_path):
         source.start()
         target.process.wait_line("this copy is kept only in memory")
         total.feed()
-        restart_with_full_disk(target, tmp_path / "new-disk")
+        target.process.terminate()
+        (tmp_path / "disk").rmdir()
+        restart_with_full_disk(target, tmp_path / "disk")  # The tmpfs comes back empty.
         total.check(missing=range(10, 20))
         assert journals(cluster) == [source.id]
 

@@ -308,7 +308,7 @@ int world_list(struct world *w, const char *worker, struct command_listing copy)
     copy.pipeline_id = world_instance(w, "p0")->pipeline_id;
     copy.after_epoch = world_instance(w, "p0")->last_epoch;
     copy.is_on_disk = holder->keeps_state;
-    cmd->copies_listed = (struct command_copies_listed){holder->id, holder->session, {&copy, 1}};
+    cmd->copies_listed = (struct command_copies_listed){holder->id, holder->session, {&copy, 1}, 0};
     return world_apply(w, cmd);
 }
 
