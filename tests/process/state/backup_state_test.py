@@ -22,7 +22,7 @@ from tests.harness.stateful import deploy, pair, placement_field, placement_of, 
 from tests.harness.webhook import Webhook
 from tests.process.cluster.backup_test import PASSPHRASE, SECRET, inspect_backup, perun
 from tests.process.scaling import rescale_state_test as rescaling
-from tests.process.state.state_copies_test import Sum
+from tests.process.state.state_copies_test import Sum, cli
 
 SHORT_WAIT = ["--state-wait", "1"]
 PERIOD = r"continues from the backup, so inputs from 20\S+ to 20\S+ may be missing"
@@ -48,6 +48,15 @@ def losses(cluster, group="g", kind="state_lost"):
     """Returns the cause of the condition for each pipeline that has it."""
     found = cluster.placements_of(group).items()
     return {name: c["cause"] for name, p in found for c in p["conditions"] if c["type"] == kind}
+
+
+def accept_empty_disks(cluster):
+    def all_wait():
+        found = cluster.placements_of("g").values()
+        return all(p["status"] == "WaitingForState" and "empty state directory" in p["error"] for p in found)
+
+    wait_until(all_wait, what="the pipelines to wait for the disks")
+    assert "g/" in cli(cluster, "release", "g")
 
 
 def copy_disks(cluster):
@@ -264,6 +273,8 @@ def test_a_rule_that_is_missing_from_the_copy_of_its_feed_reports_one_loss(sourc
             shutil.rmtree(cluster.folder / "perun-state")
         api.post("pipeline-groups/g/reset-state?wait=0&pipeline=reset_after").require_success()
         worker.start()
+        if source == "nothing":
+            accept_empty_disks(cluster)
         counts, affected, cause = {
             "disk": ([2, 1, 1, 1, 0], ["deleted", "reset_before"], "shared feed lacks this pipeline"),
             "backup": ([2, 2, 2, 1, 0], names, PERIOD),
@@ -327,6 +338,8 @@ stream Plain = Long.to(mq, topic: "plain", payload: kw)"""
             if loss != "none":
                 shutil.rmtree(cluster.folder / "perun-state")
             [worker.start() for worker in cluster.workers]
+            if loss == "empty":
+                accept_empty_disks(cluster)
         cluster.wait_running()
         report(3)
         publisher.loop_stop()

@@ -246,6 +246,7 @@ def test_late_worker_keeps_its_undelivered_results(tmp_path, ending):
         before = contents(file.parent)
         status, results, summary = salvage(command)
         assert status == 0 and "Unprocessed inputs: 7" in summary and contents(file.parent) == before
+        assert salvage(file.parent)[1] == results
         queued = [r for r in results if r["connector"] == "hook"]
         assert [json.loads(r["payload"])["seq"] for r in queued if "payload" in r] == list(range(1500))
         assert [base64.b64decode(r["payload_base64"]) for r in queued if "payload" not in r] == [b"\xff\0\n"]
