@@ -26,6 +26,6 @@ static inline const char *folder_describe_wrong(struct text_builder *out, const 
                        "the pipeline's journal: the worker has started with another or an empty state directory; mount "
                        "its disk, and restart it with the previous --state-dir or working directory; only if that disk "
                        "is lost, accept the loss with: perun release %s/%.*s",
-                       group, (int)strcspn(name, "+#"), name);
+                       group, TEXT_ARGS(run_shown_name(name)));
     return text_builder_cstr(out);
 }

@@ -56,7 +56,8 @@ def accept_empty_disks(cluster):
         return all(p["status"] == "WaitingForState" and "empty state directory" in p["error"] for p in found)
 
     wait_until(all_wait, what="the pipelines to wait for the disks")
-    assert "g/" in cli(cluster, "release", "g")
+    for name in cluster.placements_of("g"):
+        assert name in cli(cluster, "release", f"g/{name}")
 
 
 def copy_disks(cluster):

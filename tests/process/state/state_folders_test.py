@@ -136,15 +136,22 @@ def test_shards_and_a_shared_feed_wait_for_their_directory(tmp_path):
         rules = {name: {"source": PROGRAM.replace("out/fives", name), "feed": "one"} for name in ("a", "b")}
         cluster.deploy("shared", rules)
         restart(cluster.workers[0], "--state-dir", tmp_path / "empty")
-        assert wait_for_advice(cluster, "p#1").endswith("perun release g/p")
+        assert wait_for_advice(cluster, "p#1").endswith("perun release g/p#1")
         wait_for_doctor(cluster, "perun release shared/a")
         restart(cluster.workers[0])
         rescaling.check_exact(cluster, sums, events)
         wait_until(lambda: {status for _, status in cluster.placements().values()} == {"Running"})
         assert cluster.events_of("state_lost") == []
+        restart(cluster.workers[0], "--state-dir", tmp_path / "replaced")
+        for name in "p#0", "p#1":
+            cli(cluster, *wait_for_advice(cluster, name).split("perun ")[-1].split())
+        wait_for_doctor(cluster, "perun release shared/a")
+        cli(cluster, "release", "shared/a")
+        cluster.wait_running()
 
 
-def test_new_shards_wait_for_the_directory_of_a_replaced_one(tmp_path):
+@pytest.mark.parametrize("is_released", [False, True])
+def test_new_shards_wait_for_the_directory_of_a_replaced_one(tmp_path, is_released):
     unreachable = ["--advertise-address", f"http://127.0.0.1:{free_port()}"]
     with Cluster(coordinators=1, workers=1, worker_flags=unreachable, coordinator_flags=NO_WAIT) as cluster:
         (sums, events), (worker,) = rescaling.deploy(cluster, 1), cluster.workers
@@ -153,9 +160,16 @@ def test_new_shards_wait_for_the_directory_of_a_replaced_one(tmp_path):
         wait_until(lambda: set(placement_field(cluster, "status").values()) == {"Failed", "Stopped"})
         del worker.flags[-2:]
         restart(worker, "--state-dir", tmp_path / "empty")
-        wait_for_advice(cluster, "p#1")
+        advice = wait_for_advice(cluster, "p#1")
+        if is_released:
+            cli(cluster, *advice.split("perun ")[-1].split())
+            rescaling.wait_for_shards(cluster, 2)
+            sums.close(), events.close()
         restart(worker)
-        rescaling.check_exact(cluster, sums, events)
+        if is_released:
+            wait_until(lambda: set_aside(cluster), what="the journal of the replaced shard to be set aside")
+        else:
+            rescaling.check_exact(cluster, sums, events)
 
 
 def test_empty_worker_joins_while_its_standby_has_the_state():
