@@ -1356,9 +1356,10 @@ schemas:
       time_ms: integer
       certificate_expires_ms: integer
       client_certificates: {items: ClientCertificate}
+      journals_aside: {items: string}
       disk_free_bytes: integer
       log_damaged: boolean
-    optional: [certificate_expires_ms, client_certificates, disk_free_bytes, log_damaged]
+    optional: [certificate_expires_ms, client_certificates, journals_aside, disk_free_bytes, log_damaged]
   ClientCertificate:
     description: The `cert_file` of a connector that a pipeline or standby on this worker uses.
     properties: {connector: string, expires_ms: integer}
@@ -1373,17 +1374,19 @@ schemas:
       clock_error_ms: integer
       certificate_expires_ms: integer
       client_certificates: {items: ClientCertificate}
+      journals_aside: {items: string}
       disk_free_bytes: integer
       log_damaged: boolean
     optional:
       [error, error_code, clock_offset_ms, clock_error_ms, certificate_expires_ms, client_certificates, disk_free_bytes,
-       log_damaged]
+       journals_aside, log_damaged]
     describe:
       error: Replaces the measurements if the node did not respond within 3 s.
       error_code: Present with the value `lookup_timeout` if the lookup of the node's host name timed out.
       clock_offset_ms: How far the node's clock is ahead of this coordinator's, within `clock_error_ms`.
       certificate_expires_ms: The Unix time at which the node's first TLS certificate expires.
       client_certificates: Up to 100 certificates that have expired or expire within 30 days.
+      journals_aside: The paths of up to 50 journals that a worker has set aside.
       disk_free_bytes: The free space for a coordinator's data directory.
       log_damaged: Present if a file of the Raft log is damaged.
   WorkerHealth:

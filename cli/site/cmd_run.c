@@ -73,8 +73,10 @@ static void print_banner(struct site *site)
             : is_restored ? "restored from a backup"
                           : "resumed");
     if (!is_restored && site->machine.identity.peers.count == 0 && site->is_new == (access(worker.data, F_OK) == 0))
-        fprintf(stderr, "Warning: %s/%s is missing, so the site starts with empty state unless a backup has it.\n",
-                text_builder_cstr(&site->state_dir), site->is_new ? "coordinator" : "worker");
+        fprintf(stderr, "Warning: %s/%s is missing, so %s.\n", text_builder_cstr(&site->state_dir),
+                site->is_new ? "coordinator" : "worker",
+                site->is_new ? "the site starts with empty state unless a backup has it"
+                             : "stateful rules wait until you put it back, or accept the loss with 'perun release'");
 }
 
 static void watch_state(const struct site *site, struct child *child, const char *part)

@@ -231,7 +231,7 @@ def test_stream_count_is_limited(worker_api, create):
 def test_health(managed, worker_api):
     health = worker_api.get("/health").json
     assert health.pop("uptime_seconds") >= 0 and isinstance(health.pop("version"), str)
-    assert list(health.pop("host")) == ["time_ms", "client_certificates"]
+    assert list(health.pop("host")) == ["time_ms", "client_certificates", "journals_aside"]
     assert health == {"status": "healthy", "worker_id": "w1", "coordinator": managed.peer_urls[0], "transport": "ws"}
     assert worker_api.get("/ready").status == 200 and worker_api.get("/readyz").status == 200
     alive = worker_api.get("/livez").json

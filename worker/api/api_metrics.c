@@ -23,6 +23,11 @@ static void put_certificate(void *w, const char *connector, uint64_t expires_ms)
     json_end_object(w);
 }
 
+static void put_aside(void *w, const char *path)
+{
+    json_put_cstr(w, path);
+}
+
 void worker_api_health(struct call *call)
 {
     struct worker_status status;
@@ -41,6 +46,9 @@ void worker_api_health(struct call *call)
     if (expires_ms != 0) json_field_u64(w, "certificate_expires_ms", expires_ms);
     json_field_array(w, "client_certificates");
     host_each_expiring_certificate(call->api->backend.host, put_certificate, w);
+    json_end_array(w);
+    json_field_array(w, "journals_aside");
+    host_each_aside(call->api->backend.host, put_aside, w);
     json_end_array(w);
     json_end_object(w);
     json_end_object(w);

@@ -9,7 +9,7 @@
 
 #define CALLS_MAX 32u /* Concurrent calls for one request. */
 #define CALL_TIMEOUT_MS 3000u
-#define RESPONSE_BYTES_MAX 16384u
+#define RESPONSE_BYTES_MAX 262144u
 
 struct target {
     struct request *req;
@@ -41,9 +41,12 @@ static void put_report(struct json_writer *w, const struct target *target, const
         if (json_is(json_get(host, numbers[i]), JSON_NUMBER))
             json_field_u64(w, numbers[i], json_u64_or(host, numbers[i], 0));
     if (json_bool_or(host, "log_damaged", false)) json_field_bool(w, "log_damaged", true);
-    if (json_count(json_get(host, "client_certificates")) == 0) return;
-    json_put_key(w, "client_certificates");
-    json_put_value(w, json_get(host, "client_certificates"));
+    static const char *const lists[] = {"client_certificates", "journals_aside"};
+    for (size_t i = 0; i < ARRAY_COUNT(lists); i++) {
+        if (json_count(json_get(host, lists[i])) == 0) continue;
+        json_put_key(w, lists[i]);
+        json_put_value(w, json_get(host, lists[i]));
+    }
 }
 
 static void put_node(const struct target *target, const struct http_response *response)

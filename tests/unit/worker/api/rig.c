@@ -50,6 +50,10 @@ void host_each(struct host *host, void (*fn)(void *arg, const struct host_view *
         fn(arg, &pipeline);
     }
 }
+void host_each_aside(struct host *host UNUSED, void (*fn)(void *arg, const char *path) UNUSED, void *arg UNUSED)
+{
+}
+
 void host_each_expiring_certificate(const struct host *host,
                                     void (*fn)(void *arg, const char *connector, uint64_t expires_ms), void *arg)
 {
