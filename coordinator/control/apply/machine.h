@@ -180,6 +180,7 @@ void update_resume(struct change *change, struct instance *instance);
 struct holder *holders_add(struct instance *instance, const struct worker *worker); /* Adds or refreshes a holder. */
 void holders_remove(struct change *change, struct instance *instance, struct holder *holder);
 /* Makes the worker's copy a spare. */
+void holders_add_current(struct instance *instance, const struct worker *worker); /* The worker is writing its copy. */
 void holders_demote(struct change *change, struct instance *instance, const char *worker_id);
 void holders_forget_listings(struct instance *instance); /* Call when a copy may change. */
 /* Records for all instances that a worker's process has ended. With `keeps_disk`, its copies on disk remain. */

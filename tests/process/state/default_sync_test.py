@@ -39,8 +39,8 @@ def restart(site, worker):
     )
 
 
-@pytest.mark.parametrize("is_power_cut", [True, False], ids=["power cut", "crash"])
-def test_rule_goes_on_while_syncs_hang_and_only_a_power_cut_is_a_loss(tmp_path, is_power_cut):
+@pytest.mark.parametrize("fault", ["power cut", "power cut and late mount", "crash"])
+def test_rule_goes_on_while_syncs_hang_and_only_a_power_cut_is_a_loss(tmp_path, fault):
     """The disk keeps the header that claims a complete journal, so only the coordinators know of the fallback."""
     power, cluster = PowerCut(tmp_path / "power"), with_state_dirs(Cluster(coordinators=1, workers=1), tmp_path)
     worker = cluster.workers[0]
@@ -59,12 +59,21 @@ def test_rule_goes_on_while_syncs_hang_and_only_a_power_cut_is_a_loss(tmp_path, 
         site.check("a")
         worker.kill()  # Before the next health check.
         disk.release()
-        if is_power_cut:
+        if fault != "crash":
             journal.write_bytes(on_disk)
             power.cut(tmp_path / "power")
+        if "late mount" in fault:
+            unmounted = journal.parent.rename(tmp_path / "unmounted")
+            worker.start()
+            wait_until(lambda: "empty state directory" in causes(site), what="the wait for the disk")
+            worker.kill()
+            journal.parent.rename(tmp_path / "mount point")
+            unmounted.rename(journal.parent)
         restart(site, worker)
-        if is_power_cut:
+        if fault != "crash":
             assert ["did not complete syncs" in why for why in losses(cluster)] == [True]
+            site.send("in/x", {"seq": 1})
+            wait_until(lambda: site.results["a"][-1] == [1, sum(range(20)) + 1], what="the sum of the synced inputs")
         else:
             site.publish()
             site.check("a")
