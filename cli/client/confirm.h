@@ -39,6 +39,7 @@ int confirm_edit(struct client *client, const char *group, enum http_method meth
 /* Returns the query parameters that pass the other confirmations on. Each starts with "&". The string is valid until
  * the next call. */
 const char *confirm_query(struct confirmations accepted);
+bool confirm_has_terminal(void);
 /* Asks a question. Returns false if the user declines or there is no terminal. */
 bool confirm_prompt(const char *question);
 /* Asks whether to discard state. Returns false if the user declines or there is no terminal. */

@@ -199,6 +199,13 @@ def test_delete_asks_only_about_a_pipeline_with_state(site):
     for argv in ["g/b", "--yes"], ["g/empty"], ["g/plain"]:
         assert perun(site.cluster, "delete", "pipeline", *argv, stdin="").returncode == 0
     assert list(site.api.get("pipeline-groups/g").json["sources"]) == ["last"]
+    assert count(site, "last") == 1
+    for answer, status, found in (b"n\n", 1, 200), (b"y\n", 0, 404):
+        with on_terminal(site, "delete", "group", "g") as (process, question, reply):
+            assert "group g discards the state" in question()
+            reply(answer)
+            assert (process.wait(60), site.api.get("pipeline-groups/g").status) == (status, found)
+    deploy(site, {"plain": relay("plain")})  # The fixture deletes the group.
 
 
 def test_history_and_events_name_the_changed_rules(site):
