@@ -217,9 +217,9 @@ def test_operator_key_becomes_a_worker_key_without_a_worker_restart(tmp_path):
         cluster.wait_workers_ready()
 
 
-def test_second_process_with_the_same_id_registers_after_the_first_exits(guarded):
+def test_second_process_with_the_same_id_registers_after_the_first_exits(guarded, tmp_path):
     first, second = guarded.workers[0], type(guarded.workers[0])(
-        guarded, "w1", guarded.coordinators[0], ["--api-key", "k-workers"]
+        guarded, "w1", guarded.coordinators[0], ["--api-key", "k-workers", "--state-dir", tmp_path]
     )
     second.start()
     try:

@@ -20,9 +20,10 @@ ABOUT = {
 
 def run(drill):
     with FilterRig(drill) as rig:
-        for _ in rig.repeat():
+        for n, _ in enumerate(rig.repeat()):
             first, owners = rig.loaded_worker(), rig.owners()
-            second = Worker(rig.cluster, first.id, first.home, first.flags)
+            disk = rig.cluster.folder / f"machine-{n}"
+            second = Worker(rig.cluster, first.id, first.home, [*first.flags, "--state-dir", disk])
             second.start()
             second.process.wait_line(f"is in use by a running process at {first.url}", HANG_S)
             drill.confirm_fault("second process", first.process.is_alive())

@@ -691,7 +691,7 @@ def test_every_client_command_explains_connection_and_authorization_errors(tmp_p
             "state filters",
             "rebalance",
         ]
-        local = {"run", "init", "invite", "check", "test", "coordinator", "worker", "completion"}
+        local = {"run", "init", "invite", "check", "test", "coordinator", "worker", "completion", "salvage"}
         assert {line.split()[0] for line in read_only + others} == set(listed_commands()) - local
         for line in read_only + others:
             argv = [str(tmp_path / word) if word in ("g.json", "p.vpl", "copy") else word for word in line.split()]

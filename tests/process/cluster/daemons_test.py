@@ -321,7 +321,7 @@ def test_state_persists_with_data_dir_but_not_with_ephemeral(daemon, tmp_path):
     assert not (tmp_path / "perun-data").exists()
 
 
-def test_superseded_worker_exits_with_5():
+def test_superseded_worker_exits_with_5(tmp_path):
     """A second worker registers with the same id while the first worker is frozen."""
     with Cluster(coordinators=1, workers=1, broker=False, relaxed_timeouts=False) as cluster:
         first = cluster.workers[0].process
@@ -329,6 +329,7 @@ def test_superseded_worker_exits_with_5():
         first.freeze()
         log_offset = len(first.lines)
         cluster.workers[0].port = free_port()
+        cluster.workers[0].flags += ["--state-dir", tmp_path]
         second = cluster.workers[0].start().process
         second.wait_line("identified via WebSocket", since=log_offset)
         first.thaw()
