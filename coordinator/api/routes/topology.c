@@ -4,9 +4,10 @@
 #include "coordinator/api/handler.h"
 #include "coordinator/api/routes/topology.h"
 #include "coordinator/api/worker_calls/inject.h"
+#include "coordinator/control/state/copies.h"
 #include "coordinator/control/state/sharing.h"
 
-#define COMMIT_RESERVE_MS 1000u /* Time reserved before the request deadline for committing a migration. */
+#define COMMIT_RESERVE_MS 1000u /* Time reserved before the request deadline for committing a command. */
 
 void api_topology(struct request *req)
 {
@@ -218,20 +219,34 @@ static bool is_held(const struct instance *instance)
     return instance_is_quarantined(instance) || instance->status == INSTANCE_WAITING_FOR_STATE;
 }
 
+/* A connected worker may have an older copy, which the pipeline can continue from only once it is listed. */
+static bool expects_listing(const struct control *control, const struct instance *instance)
+{
+    OWNED(copies_wait) wait = copies_wait_of(control, instance);
+    return instance->status == INSTANCE_WAITING_FOR_STATE && wait.unlisted > 0;
+}
+
+static bool poll_releasable(struct request *req, bool is_late)
+{
+    const struct instance *instance = api_find_instance(req);
+    if (instance == NULL) return true;
+    const struct instance *held = is_held(instance) ? instance : instance_host(instance);
+    if (!is_held(held)) {
+        respond_released(req, instance);
+        return true;
+    }
+    if (!is_late && expects_listing(backend_control(req->backend), held)) return false;
+    struct command *command = request_command(req, COMMAND_PLACEMENT_RELEASED);
+    command->placement_released.pipeline_id = command_text(command, text_of(held->pipeline_id));
+    request_propose(req, command, on_released);
+    return true;
+}
+
 /* Ends the quarantine or the wait for state of a pipeline, or else of its shared feed. Otherwise responds with its
  * current status. */
 void api_release(struct request *req)
 {
-    const struct instance *instance = api_find_instance(req);
-    if (instance == NULL) return;
-    const struct instance *held = is_held(instance) ? instance : instance_host(instance);
-    if (!is_held(held)) {
-        respond_released(req, instance);
-        return;
-    }
-    struct command *command = request_command(req, COMMAND_PLACEMENT_RELEASED);
-    command->placement_released.pipeline_id = command_text(command, text_of(held->pipeline_id));
-    request_propose(req, command, on_released);
+    request_wait(req, req->deadline_ms - COMMIT_RESERVE_MS, poll_releasable);
 }
 
 /* A move that is in progress is refused at once. */

@@ -2,6 +2,7 @@
 import contextlib
 import shutil
 import subprocess
+import threading
 
 import pytest
 
@@ -357,9 +358,12 @@ def test_reset_continues_from_a_spare_that_may_not_run_the_pipeline():
         primary.process.terminate()
         standby.flags[-1] = "site=b"
         standby.start()
+        wait_for_state_of(cluster, primary)
+        standby.process.freeze()  # The release arrives before the standby has listed its copy again.
         shutil.rmtree(cluster.folder / "perun-state" / primary.id)
         primary.start()
-        wait_for_doctor(cluster, "another or an empty state directory")
+        wait_until(lambda: "another or an empty" in placement_field(cluster, "error")["p"], what="the wrong directory")
+        threading.Timer(0.5, standby.process.thaw).start()
         cli(cluster, "release", "g/p")
         total.feed()
         primary.kill()  # The journal of the new generation must be accepted.
