@@ -69,6 +69,7 @@ int __wrap_data_thread_start(struct data_thread **out)
     list_init(&thread->breakers);
     list_init(&thread->loaders);
     list_init(&thread->syncs.tasks);
+    list_init(&thread->syncs.sources);
     thread->syncs.idle.loop = &thread->loop;
     rng_init(&thread->rng, rng_next(sim_rng(wire_sim())));
     thread->loop.data = wire_newest_loop();

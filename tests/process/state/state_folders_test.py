@@ -92,6 +92,37 @@ def test_replaced_disk_needs_one_release_and_the_old_disk_is_kept():
         assert wait_until(lambda: set_aside(cluster))[0].parent.name == "old"
 
 
+def test_a_current_copy_of_the_directory_runs_and_an_older_one_waits(tmp_path):
+    with Cluster(coordinators=1, workers=1, coordinator_flags=NO_WAIT) as cluster:
+        (worker,), folder = cluster.workers, cluster.folder / "perun-state" / "w1"
+        shutil.copytree(folder, tmp_path / "before the rule")
+        total = Sum(cluster)
+        worker.process.terminate()
+        shutil.copytree(folder, tmp_path / "moved")
+        restart(worker, "--state-dir", tmp_path / "moved")
+        total.feed()
+        for outdated in folder, tmp_path / "before the rule":
+            restart(worker, "--state-dir", outdated)
+            wait_until(lambda: worker.api.get("/readyz").status == 200, what="the worker to join")
+            wait_for_advice(cluster)
+        restart(worker, "--state-dir", tmp_path / "moved")
+        total.check()
+
+
+def test_previous_primary_continues_if_the_promoted_standby_returns_empty(tmp_path):
+    flags = ["--ping-misses", "600"]  # The frozen standby stays connected, and is promoted.
+    with Cluster(coordinators=1, workers=2, coordinator_flags=flags, worker_flags=flags) as cluster:
+        total, (primary, standby) = Sum(cluster), pair(cluster)
+        standby.process.freeze()
+        primary.kill()
+        cluster.coordinators[0].process.wait_line("triggering failover")
+        restart(standby, "--state-dir", tmp_path / "empty")
+        primary.start()
+        total.feed()
+        assert total.results.results["out/fives"][-1]["sum"] == sum(range(total.source.sent))
+        total.source.close(), total.results.close()
+
+
 def test_swapped_directories_do_not_run_an_outdated_copy():
     with Cluster(coordinators=1, workers=2, coordinator_flags=NO_WAIT) as cluster:
         total, (primary, standby) = Sum(cluster), pair(cluster)
