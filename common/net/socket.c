@@ -5,6 +5,7 @@
 #include <fcntl.h>
 #include <linux/tcp.h> /* For tcpi_bytes_acked. Conflicts with <netinet/tcp.h>, so do not include <uv.h> here. */
 #include <netinet/in.h>
+#include <sys/ioctl.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -64,6 +65,12 @@ static struct tcp_info info_of(int fd)
 uint64_t socket_acked_bytes(int fd)
 {
     return info_of(fd).tcpi_bytes_acked;
+}
+
+size_t socket_unread_bytes(int fd)
+{
+    int bytes = 0;
+    return ioctl(fd, FIONREAD, &bytes) == 0 ? (size_t)bytes : 0;
 }
 
 uint32_t socket_min_rtt_us(int fd)

@@ -29,3 +29,4 @@ struct socket_silence {
 };
 /* Updates *silence with one TCP_INFO query. written_ms is the time of the last write, on the same clock as now_ms. */
 void socket_silence_check(struct socket_silence *silence, int fd, uint64_t written_ms, uint64_t now_ms);
+size_t socket_unread_bytes(int fd);

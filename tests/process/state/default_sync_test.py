@@ -39,7 +39,7 @@ def restart(site, worker):
     )
 
 
-@pytest.mark.parametrize("fault", ["power cut", "power cut and late mount", "crash"])
+@pytest.mark.parametrize("fault", ["power cut", "power cut and late mount", "crash and power cut", "crash"])
 def test_rule_goes_on_while_syncs_hang_and_only_a_power_cut_is_a_loss(tmp_path, fault):
     """The disk keeps the header that claims a complete journal, so only the coordinators know of the fallback."""
     power, cluster = PowerCut(tmp_path / "power"), with_state_dirs(Cluster(coordinators=1, workers=1), tmp_path)
@@ -58,6 +58,11 @@ def test_rule_goes_on_while_syncs_hang_and_only_a_power_cut_is_a_loss(tmp_path, 
         site.publish()
         site.check("a")
         worker.kill()  # Before the next health check.
+        if fault == "crash and power cut":
+            since = len(cluster.coordinators[0].process.lines)
+            worker.start()
+            cluster.coordinators[0].process.wait_line("the worker restarted", since=since)
+            worker.kill()
         disk.release()
         if fault != "crash":
             journal.write_bytes(on_disk)
@@ -110,13 +115,13 @@ def test_syncs_resume_after_a_hang_and_then_survive_a_power_cut(tmp_path):
         assert losses(cluster) == []
 
 
-@pytest.mark.parametrize("slow", ["worker_id", "standby"])
-def test_syncs_end_when_they_limit_the_brokers_window(tmp_path, slow):
+@pytest.mark.parametrize("slow, window", [("worker_id", 20), ("standby", 20), ("worker_id", 10)])
+def test_syncs_end_when_they_limit_the_brokers_window(tmp_path, slow, window):
     """With MQTT 3.1.1, a current Mosquitto sends 20 inputs at a time. Syncs would allow 200 per second."""
     cluster = Cluster(coordinators=1, workers=2)
     for worker in cluster.workers:
         with_environment(worker, slow_disk(100, tmp_path / worker.id))
-    with cluster, Site(cluster) as site, Emulator(cluster.broker.port, Rules(delivery_window=20)) as broker:
+    with cluster, Site(cluster) as site, Emulator(cluster.broker.port, Rules(delivery_window=window)) as broker:
         cluster.add_mqtt_connector(port=str(broker.port), version="3.1.1")
         site.deploy(a=rule("a").replace("qos: 2", "qos: 1"))
         placement = site.placement("a")
@@ -125,6 +130,8 @@ def test_syncs_end_when_they_limit_the_brokers_window(tmp_path, slow):
         site.publish(600)
         wait_until(lambda: cause in causes(site), what=cause)
         site.check("a")
+        if window == 10:
+            wait_until(lambda: cause not in causes(site), what="syncs to resume after the burst")
 
 
 def test_syncs_end_when_exactly_once_results_fall_behind(tmp_path):
@@ -136,6 +143,21 @@ def test_syncs_end_when_exactly_once_results_fall_behind(tmp_path):
         (tmp_path / "syncs").touch()
         with site.traffic():
             wait_until(lambda: UNSYNCED in causes(site), what="the condition")
+        site.check("a")
+
+
+def test_a_burst_is_read_while_a_slow_sync_continues(tmp_path):
+    """A current Mosquitto drops the packets for a client that does not read."""
+    cluster = Cluster(coordinators=1, workers=1)
+    with_environment(cluster.workers[0], slow_disk(400, tmp_path / "syncs"))
+    with cluster, Site(cluster) as site:
+        cluster.add_mqtt_connector()
+        cluster.deploy("g", {"a": rule("a")})
+        (tmp_path / "syncs").touch()
+        site.publish(1)
+        wait_until(lambda: (tmp_path / "syncs").read_text(), what="a sync to start", every=0.001)
+        site.publish(15, text="x" * 100000)
+        wait_until(lambda: "syncs limit the rate" in causes(site), what="the condition")
         site.check("a")
 
 

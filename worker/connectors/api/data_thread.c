@@ -35,6 +35,7 @@ int data_thread_start(struct data_thread **out)
     struct data_thread *thread = mem_zalloc(sizeof *thread);
     list_init(&thread->connect_queue);
     list_init(&thread->breakers);
+    list_init(&thread->syncs.sources);
     list_init(&thread->loaders);
     rng_init(&thread->rng, rng_seed_from_system());
     if (uv_loop_init(&thread->loop) != 0) {

@@ -24,6 +24,12 @@ void thread_task_run(void *self, struct mailbox_item *item);
 #define SYNC_SLOW_MS 1000u /* Health reports a batch of syncs that takes this long. */
 #define SYNC_SLOW_HOLD_MS 10000u
 
+/* Mosquitto drops packets once 1,000 wait for a socket, even if the client's window allows more. */
+struct impatient_source {
+    struct list node; /* The owner calls list_init, and removes it before it drops `link`. */
+    const struct net_stream *link;
+};
+
 struct sync_batch { /* See worker/replication/sync_batch.h. All times are loop times. */
     uv_idle_t idle;
     struct list tasks;
@@ -33,6 +39,7 @@ struct sync_batch { /* See worker/replication/sync_batch.h. All times are loop t
     /* The longest duration in a series of batches that took at least SYNC_SLOW_MS. The series ends at slow_until_ms,
      * after SYNC_SLOW_HOLD_MS without such a batch. */
     uint64_t slow_ms, slow_until_ms;
+    struct list sources; /* The connections that lose inputs if they are not read, as struct impatient_source. */
     void (*announce)(void *self); /* Makes the worker send timed_sync_withdrawals to the coordinators now. */
     void *self;
 };

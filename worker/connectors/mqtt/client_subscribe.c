@@ -24,6 +24,7 @@
 #include "worker/connectors/mqtt/client.h"
 
 #define SUBSCRIBE_DELAY_MAX_MS 2000u /* See client_retained. */
+#define NARROW_WINDOW_MAX 100u /* EMQX allows 32 by default, whatever the client asks for. */
 #define RENEWAL_TESTS_MAX 3u
 #define REASON_NOT_SHARED 0x9e
 #define REASON_FAILURE 0x80
@@ -307,6 +308,9 @@ void client_subscribe(struct connection *connection, const struct connection_fil
     s->refused = 0;
     bool is_first = !s->has_requested;
     s->has_requested = true;
+    c->impatient.link = c->link;
+    if (filters->count > 0 && !c->base.has_narrow_window && list_is_empty(&c->impatient.node))
+        list_append(&c->base.options.thread->syncs.sources, &c->impatient.node);
     if (!c->drain.is_requested) c->drain = (struct client_drain){0};
     if (is_first && s->is_resumed && !c->is_v5 && filters->count > 0) {
         c->retained.subscribe_by_ms = client_now_ms(c) + SUBSCRIBE_DELAY_MAX_MS;
@@ -478,6 +482,7 @@ void client_reset_subscriptions(struct mqtt_client *c, const struct mqtt_connack
     s->is_resumed = connack->has_session;
     s->has_requested = false;
     s->stale_id = 0;
+    c->base.has_narrow_window = !c->is_v5 || s->sends_stored_late || c->mqtt.inflight <= NARROW_WINDOW_MAX;
     c->base.has_retain_options = c->is_v5 && connack->has_retain;
     /* RabbitMQ and AWS IoT Core send no stored messages for wildcards. Each lacks one of these features. */
     c->base.lists_all_retained = connack->has_subscription_ids && connack->has_shared_subscriptions;

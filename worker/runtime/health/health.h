@@ -23,7 +23,8 @@ struct channel_health {
     uint64_t refused_streak; /* Outputs that were refused since one was last delivered. */
     uint64_t refused_ms; /* Loop time of the last check that found a refusal. */
     uint64_t queued; /* The outputs in the queue of an exactly-once sink at the last check. */
-    uint32_t growing_checks; /* Consecutive checks at which that queue had grown, although the sink works. */
+    uint32_t
+        behind_checks; /* Consecutive checks at which the sink worked, but that queue grew or was far from empty. */
     uint32_t throttled_checks; /* Consecutive checks that followed a temporary refusal. */
     bool has_delivered;
     /* One output at a time is timed, in checks. It has settled once `settled` reaches timed_output. */

@@ -77,7 +77,7 @@ static uint64_t commit(struct source_window *window, uint32_t inputs, uint64_t n
     for (uint32_t i = 0; i < inputs; i++) commit_group_add_input(&group, window, now_ms);
     window->released = window->unacked;
     window->unacked = 0;
-    return source_window_on_committed(window, now_ms);
+    return source_window_on_committed(window, false, now_ms);
 }
 
 TEST(only_a_window_that_stays_full_reports_its_commit_time)
@@ -89,6 +89,19 @@ TEST(only_a_window_that_stays_full_reports_its_commit_time)
         CHECK_INT(commit(&steady, 50 - (i % 3 == 2), i * 100), 0);
         CHECK_INT(commit(&growing, 50 + i, i * 100), 0);
     }
+}
+
+TEST(a_narrow_window_is_also_full_if_it_is_spread_over_commits)
+{
+    struct source_window limited = {.peak = 20}, calm = {.peak = 20};
+    uint64_t commit_ms = 0;
+    for (uint32_t i = 0; i < 14; i++) {
+        limited.released = i % 2 == 0 ? 7 : 13;
+        calm.released = 6;
+        commit_ms += source_window_on_committed(&limited, true, i * 20);
+        CHECK_INT(source_window_on_committed(&calm, true, i * 20), 0);
+    }
+    CHECK_INT(commit_ms, 20);
 }
 
 TEST(groups_have_16_inputs_if_the_window_allows_it)
