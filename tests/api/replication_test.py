@@ -600,9 +600,16 @@ def test_full_disk_is_logged_and_does_not_stop_the_pipeline(rig, tmp_path):
     with open(inside / "ballast", "wb", buffering=0) as ballast, pytest.raises(OSError, match="No space left"):
         while True:
             ballast.write(bytes(1 << 20))
-    traffic.publish(3 * BATCH)
+
+    def has_failed():  # The journal first fills the blocks that it has allocated ahead.
+        traffic.publish(3 * BATCH)
+        traffic.check()
+        return any(" journal_failed " in line for line in one.process.lines)
+
+    wait_until(has_failed, 60, "a failed write")
     log_line = one.process.wait_line(" journal_failed ")
     assert "No space left on device" in log_line and "free disk space" in log_line
+    traffic.publish()
     traffic.check()
     # The journal remains as a last resort, but it must not pass for complete.
     shutil.copytree(inside / "state", tmp_path / "state")

@@ -63,6 +63,7 @@ def test_an_edit_can_add_a_broker_while_lookups_take_5_s(site, delay):
     site.cluster.add_mqtt_connector("named", host="broker.test")
     delay.write_text("5")
     site.put("a", rule("a", sink="named"), "wait=0").require_success()
+    site.wait_group()  # Two connectors do not share one order of results.
     site.publish()
     site.check("a")
 

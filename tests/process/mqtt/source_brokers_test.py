@@ -19,9 +19,9 @@ def relay(connector, topic="x"):
     return f'stream R = SensorReading.from({connector}, topic: "{topic}").to(mq, topic: "y")\n'
 
 
-def deploy(cluster, program, **fields):
+def deploy(cluster, program, query="", **fields):
     spec = {"pipelines": [{"name": "p", "source": program, **fields}]}
-    assert cluster.api().put("pipeline-groups/g?wait=9", spec).json["status"] == "running"
+    assert cluster.api().put(f"pipeline-groups/g?wait=9{query}", spec).json["status"] == "running"
 
 
 def test_inputs_count_once_while_other_sessions_and_addresses_change():

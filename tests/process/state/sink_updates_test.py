@@ -11,6 +11,7 @@ from tests.process.state.state_copies_test import UNCHECKED, update
 
 SOURCE = 'stream C = SensorReading.from(mq, topic: "in")'
 COUNT = SOURCE + '.emit(seq: (prev(n) ?? 0), n: (prev(n) ?? 0) + 1).to(mq, topic: "out")'
+RESET = "&allow_state_reset=true"
 
 
 @pytest.fixture
@@ -60,7 +61,7 @@ def test_stateless_version_delivers_the_pending_outputs_after_a_crash(outage):
     cluster, server, _, _ = outage
     # The new version writes to another path and produces no outputs of its own.
     program = f'connector hook = http(url: "http://127.0.0.1:{server.port}/new")\n{SOURCE}.where(seq < 0).to(hook)'
-    update(cluster, program)
+    update(cluster, program, RESET)
     wait_until(lambda: any(path == "/new" for path, _ in server.heads), timeout=20)
     cluster.workers[0].kill()
     cluster.workers[0].start()
@@ -72,7 +73,7 @@ def test_stateless_version_delivers_the_outputs_of_a_crashed_predecessor(outage)
     cluster, server, _, _ = outage
     cluster.workers[0].kill()
     wait_until(lambda: not placement_of(cluster)[0], what="the pipeline to lose its worker")
-    update(cluster, SOURCE + ".to(hook)")
+    update(cluster, SOURCE + ".to(hook)", RESET)
     cluster.workers[0].start()
     server.respond = lambda seq, number: 200
     wait_until(lambda: sorted(set(server.accepted())) == list(range(5)), timeout=20)
@@ -82,5 +83,5 @@ def test_stateless_version_reports_nothing_if_all_outputs_were_delivered(outage)
     cluster, server, _, _ = outage
     server.respond = lambda seq, number: 200
     wait_until(lambda: server.accepted() == list(range(5)), timeout=20)
-    deploy(cluster, SOURCE + ".to(hook)")
+    deploy(cluster, SOURCE + ".to(hook)", RESET)
     assert cluster.events_of("state_lost") == []

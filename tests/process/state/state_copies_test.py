@@ -362,7 +362,7 @@ def test_reset_continues_from_a_spare_that_may_not_run_the_pipeline():
         standby.process.freeze()  # The release arrives before the standby has listed its copy again.
         shutil.rmtree(cluster.folder / "perun-state" / primary.id)
         primary.start()
-        wait_until(lambda: "another or an empty" in placement_field(cluster, "error")["p"], what="the wrong directory")
+        wait_until(lambda: "another or an empty" in str(placement_field(cluster, "error")), what="the wrong directory")
         threading.Timer(0.5, standby.process.thaw).start()
         cli(cluster, "release", "g/p")
         total.feed()
