@@ -9,9 +9,12 @@
 struct reset_options {
     struct client_options client;
     bool is_confirmed;
+    const char *oldest; /* Only for discard-queue. */
 };
-static const struct option reset_rows[] = {OPTION_ROW(struct reset_options, is_confirmed, "yes|y" OPTION_DESTRUCTIVE,
-                                                      BOOL, "false", "do not ask for confirmation")};
+static const struct option reset_rows[] = {OPTION_ROW(
+    struct reset_options, is_confirmed, "yes|y" OPTION_DESTRUCTIVE, BOOL, "false",
+    "do not ask for confirmation") OPTION_ROW(struct reset_options, oldest, "oldest", TEXT, NULL,
+                                              "discard only this much of the oldest outputs, such as 100MiB")};
 
 struct operation {
     const char *route;
@@ -156,8 +159,10 @@ static int discard_queue(struct client *client, char *const *arguments)
     const char *group = arguments[0], *pipeline = arguments[1], *connector = arguments[2];
     OWNED(text_builder) path = {0}, body = {0};
     OWNED(client_response) response = {0};
-    if (!container_of(client->options, struct reset_options, client)->is_confirmed) {
-        fprintf(stderr, "perun: group %s: this discards the outputs that %s has queued for %s\n", group, pipeline,
+    const struct reset_options *options = container_of(client->options, struct reset_options, client);
+    if (!options->is_confirmed) {
+        fprintf(stderr, "perun: group %s: this discards %s%sthe outputs that %s has queued for %s\n", group,
+                options->oldest == NULL ? "" : options->oldest, options->oldest == NULL ? "" : " of ", pipeline,
                 connector);
         if (!confirm_on_terminal()) {
             fprintf(stderr, "perun: group %s was not changed; pass --yes to accept the loss\n", group);
@@ -172,6 +177,7 @@ static int discard_queue(struct client *client, char *const *arguments)
     struct json_writer w = json_writer_of(&body);
     json_begin_object(&w);
     json_field_cstr(&w, "connector", connector);
+    if (options->oldest != NULL) json_field_cstr(&w, "oldest", options->oldest);
     json_end_object(&w);
     int exit_code =
         client_call_checked(client, HTTP_POST, text_builder_cstr(&path), text_builder_cstr(&body), &response);
@@ -182,7 +188,9 @@ static int discard_queue(struct client *client, char *const *arguments)
         return EXIT_OK;
     }
     printf("connector %s: %" PRIu64 " outputs discarded\n", connector, json_u64_or(response.json, "discarded", 0));
-    if (remaining > 0)
+    if (options->oldest != NULL)
+        printf("  %" PRIu64 " remain\n", remaining);
+    else if (remaining > 0)
         printf("  %" PRIu64 " are being sent; remove the sink from the program to discard them too\n", remaining);
     return EXIT_OK;
 }
@@ -211,7 +219,7 @@ int cmd_reset_state(int argc, char **argv)
 {
     static const struct client_command command = {.name = "reset-state",
                                                   .rows = reset_rows,
-                                                  .rows_count = ARRAY_COUNT(reset_rows),
+                                                  .rows_count = 1,
                                                   .subject = SUBJECT_GROUP_OR_PIPELINE,
                                                   .is_destructive = true,
                                                   .arguments_count = 1,

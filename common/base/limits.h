@@ -123,10 +123,10 @@
 /* Per worker and connector. PostgreSQL accepts 100 connections by default, which other clients need too. */
 #define LIMIT_DATABASE_CONNECTIONS_MAX 8u
 /* A pipeline's buffer holds its backlogs (worker/buffer/README.md). */
-#define LIMIT_BUFFER_DEFAULT_BYTES (UINT64_C(1) << 30)
+#define LIMIT_BUFFER_DEFAULT_BYTES (UINT64_C(1) << 30) /* For a history, and for a buffer that never discards. */
 #define LIMIT_BUFFER_MIN_BYTES (UINT64_C(1) << 20) /* Four segments, which are the unit of a discard. */
 #define LIMIT_BUFFER_MAX_BYTES (UINT64_C(64) << 30) /* Each segment is a file, and is listed in every snapshot. */
-#define LIMIT_BUFFER_MEMORY_BYTES (UINT64_C(64) << 20) /* The part that may be in memory. */
+#define LIMIT_BUFFER_MEMORY_BYTES (UINT64_C(64) << 20) /* In memory, for all buffers that cannot be written. */
 #define LIMIT_BUFFER_FREE_DISK_BYTES (UINT64_C(256) << 20) /* Backlogs leave this much for journals and the system. */
 /* Overlapping topic filters per pipeline and connector. Each needs its own connection. */
 #define LIMIT_OVERLAPPING_FILTERS_MAX 32u

@@ -6,6 +6,7 @@
 
 #define STATE_BUDGET_SYNTAX "must be a size from 1KiB to 2GiB, such as 512MiB"
 #define BUFFER_SIZE_SYNTAX "must be a size from 1MiB to 64GiB, such as 4GiB"
+#define DISCARD_SIZE_SYNTAX "must be a size from 1KiB to 64GiB, such as 100MiB"
 
 /* Returns the size in bytes, or 0 if it is not a whole number of KiB, MiB or GiB up to `max_bytes`. */
 static inline uint64_t size_parse(const char *size, uint64_t max_bytes)
@@ -26,6 +27,11 @@ static inline uint64_t size_parse(const char *size, uint64_t max_bytes)
 static inline uint64_t state_budget_parse(const char *size)
 {
     return size == NULL ? LIMIT_STATE_BYTES_DEFAULT : size_parse(size, LIMIT_STATE_BYTES_MAX);
+}
+
+static inline uint64_t discard_size_parse(const char *size) /* The default is the whole queue. */
+{
+    return size == NULL ? UINT64_MAX : size_parse(size, LIMIT_BUFFER_MAX_BYTES);
 }
 
 static inline uint64_t buffer_size_parse(const char *size)

@@ -31,8 +31,9 @@ def without_passwords(source):
 
 class Campaign:
     nodes, has_standbys, has_settings = NODES, True, True
-    all_actions = steps.STEPS + changes.STEPS + damage.STEPS
-    exclusive = steps.EXCLUSIVE + changes.EXCLUSIVE + damage.STEPS  # These never overlap with another action.
+    all_actions = steps.STEPS + changes.STEPS + damage.STEPS + damage.ON_REQUEST
+    # These never overlap with another action.
+    exclusive = steps.EXCLUSIVE + changes.EXCLUSIVE + damage.STEPS + damage.ON_REQUEST
     accompanied, companions = changes.ACCOMPANIED, changes.COMPANIONS  # These usually overlap with one companion.
 
     def __init__(self, cluster, deployment, options):

@@ -1,6 +1,8 @@
 """The small or brief causes that must do no wide or lasting harm: a hostile device, a full disk and a broker that
 returns with an older save."""
 import json
+import pathlib
+import subprocess
 
 from tests.operations import steps
 from tests.operations.connectors import input_topic
@@ -9,6 +11,7 @@ from tests.operations.pipeline import INPUT_KINDS, conditions_of
 from tests.operations.steps import WORKERS, eligible_pipelines, requires
 
 SMALL_BUDGET, SMALL_BUDGET_KEYS_MAX = "8MiB", 500  # The state of this many ordinary keys fits into that budget.
+SMALL_DISK_MIB, SAFE_BACKLOG_MIB, FREE_MIB_MIN = 110, 24, 16
 QUIET_S = 3  # Longer than the delays of alarms, acknowledgements and reconnections.
 
 
@@ -65,6 +68,43 @@ def full_disk(test, random):
     yield from test.crash_workers(random)
 
 
+def used_mib(*paths):
+    """du fails if a file disappears meanwhile, but still prints the total."""
+    return int(subprocess.run(["du", "-cm", "/dev/null", *paths], capture_output=True, check=False).stdout.split()[-2])
+
+
+def count_lost(test, pipeline):
+    conditions = conditions_of(test.read(pipeline) or {"placements": []})
+    return sum(each["count"] for each in conditions if each["type"] == "outputs_lost")
+
+
+@requires(lambda pipeline: steps.can_count_discards(pipeline) and pipeline.group.source == "broker")
+def small_disk(test, random):
+    """Lets a backlog outgrow the workers' disks. No result may be lost while they have room, and none uncounted."""
+    assert not test.cluster.is_simulated, "the simulated workers share one disk"
+    pipeline, server = steps.choose_sink_server(test, random, small_disk, steps.SINK_SERVERS)
+    group, folders = pipeline.group, [test.cluster.state_dir(worker) for worker in WORKERS]
+    losers = [p for p in group.pipelines if server in p.servers]
+    lost_before = sum(count_lost(test, loser) for loser in losers)
+    for folder in folders:
+        with open(f"{folder}.size", "wb") as size:  # See tests/harness/full_disk.c.
+            size.truncate(SMALL_DISK_MIB << 20)
+    yield QUIET_S  # The histories give way.
+    test.stop_server(server)
+    test.note(f"fill disks of {SMALL_DISK_MIB} MiB with a backlog of {group.name}")
+    while sum(count_lost(test, loser) for loser in losers) == lost_before:
+        assert max(map(used_mib, folders)) <= SMALL_DISK_MIB - FREE_MIB_MIN, "a disk is full"
+        if max(used_mib(*folder.glob("*.queue")) for folder in folders) > SAFE_BACKLOG_MIB:
+            for loser in losers:
+                loser.oracle.allow_discards()
+        group.publish(steps.BURST)
+        yield 0.3
+    assert all(loser.oracle.may_discard for loser in losers), "results were discarded while the disk had room"
+    yield from steps.recover_from_discards(test, random, group, server, losers)
+    for folder in folders:
+        pathlib.Path(f"{folder}.size").unlink()
+
+
 def await_silence(test):
     """Returns when no message is in flight. The broker would lose or repeat such a message."""
     for group in test.groups:
@@ -104,3 +144,4 @@ def older_broker_save(test, random):
 
 
 STEPS = [hostile_device, full_disk, older_broker_save]  # These never overlap with another action.
+ON_REQUEST = [small_disk]  # These take minutes, so they run only if --only names them.

@@ -623,7 +623,25 @@ def deploy_settings(test, group, **settings):
     yield from test.wait(test.cluster_problem)
 
 
-@requires(lambda pipeline: can_queue_outputs(pipeline) and not any(p.has_alarms for p in pipeline.group.pipelines))
+def can_count_discards(pipeline):
+    return can_queue_outputs(pipeline) and not any(p.has_alarms for p in pipeline.group.pipelines)
+
+
+def recover_from_discards(test, random, group, server, losers):
+    """Ends an outage after other actions, and checks that the missing results are counted."""
+    yield from disturb_backlog(test, random, test.cluster_problem)
+    test.start_server(server)
+    yield from disturb_catching_up(test, random)
+    if losers:
+        group.stop_load()
+    for loser in losers:
+        yield from test.wait(lambda p=loser: not p.oracle.error and test.condition_problem(p))
+        loser.discarded = loser.oracle.count_undelivered()
+        loser.oracle.end_discards()
+    group.is_idle = False
+
+
+@requires(can_count_discards)
 def full_buffer(test, random):
     """Overflows the smallest buffer during an outage. The results that never arrive must be counted exactly. A rule
     that does not use the stopped server must lose none."""
@@ -635,16 +653,7 @@ def full_buffer(test, random):
         loser.oracle.allow_discards()
     test.stop_server(server)
     yield from publish_backlog(test, pipeline)
-    yield from disturb_backlog(test, random, test.cluster_problem)
-    test.start_server(server)
-    yield from disturb_catching_up(test, random)
-    if losers:
-        group.stop_load()
-    for loser in losers:
-        yield from test.wait(lambda p=loser: not p.oracle.error and test.condition_problem(p))
-        loser.discarded = loser.oracle.count_undelivered()
-        loser.oracle.end_discards()
-    group.is_idle = False
+    yield from recover_from_discards(test, random, group, server, losers)
     yield from deploy_settings(test, group)
 
 

@@ -7,6 +7,7 @@
 #include "common/base/mem.h"
 #include "common/base/version.h"
 #include "common/net/ticket.h"
+#include "common/model/state_budget.h"
 #include "worker/api/call.h"
 
 /* ---- Requests from other workers, authorized by a ticket from a coordinator ---- */
@@ -259,9 +260,12 @@ void worker_api_pipeline_discard_queue(struct call *call)
 {
     struct host_view pipeline;
     const char *connector = json_text_or(call->body, "connector", NULL);
+    uint64_t bytes = discard_size_parse(json_text_or(call->body, "oldest", NULL));
     if (connector == NULL)
         call_fail(call, 400, "invalid_request", "connector must be a string");
+    else if (bytes == 0)
+        call_fail(call, 400, "invalid_request", "oldest " DISCARD_SIZE_SYNTAX);
     else if (call_pipeline(call, &pipeline))
         call_wait(call, &pipeline,
-                  host_discard_queue(call->api->backend.host, call->id, connector, on_discarded, call));
+                  host_discard_queue(call->api->backend.host, call->id, connector, bytes, on_discarded, call));
 }

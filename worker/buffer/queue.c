@@ -179,7 +179,7 @@ int queue_read(struct queue *queue, uint64_t index, struct queue_record *out)
     if (reader->segment != span->segment) {
         reset_reader(queue);
         int rc = span->segment->id == 0 ? 0 : segment_read(queue->buffer, span->segment, &reader->file);
-        if (rc != 0) return rc;
+        if (rc != 0) return rc == ERR_IO ? rc : ERR_CORRUPT;
         reader->segment = span->segment;
     }
     if (reader->index > wanted) reader->index = reader->offset = 0;
@@ -196,6 +196,15 @@ struct queue_range queue_rest_of_span(const struct queue *queue, uint64_t index)
     uint64_t skipped = index;
     uint32_t at = find_span(queue, &skipped);
     return (struct queue_range){index, queue->spans[at].count - skipped};
+}
+
+struct queue_range queue_range_of_bytes(const struct queue *queue, uint64_t index, uint64_t bytes)
+{
+    uint64_t skipped = index, count = 0;
+    uint32_t at = find_span(queue, &skipped);
+    for (uint64_t sum = 0; at < queue->spans_count && sum < bytes; sum += queue->spans[at++].segment->size)
+        count += queue->spans[at].count;
+    return (struct queue_range){index, count - skipped};
 }
 
 struct queue_range queue_find_evictable(const struct queue *queue, uint64_t index, unsigned filters)
@@ -276,6 +285,7 @@ static struct segment *load_segment(struct queue *queue, const struct span_head 
     if (!bytes_cut(in, head->size, &records)) return NULL;
     struct segment *segment = segment_new();
     if (head->size > 0) memcpy(segment_extend(queue->buffer, segment, head->size), records.data, head->size);
+    queue->buffer->loaded_bytes += head->size;
     return segment;
 }
 

@@ -46,6 +46,8 @@ struct queue_range {
 };
 /* Returns the records that share a span with the record at `index`, starting with that record. */
 struct queue_range queue_rest_of_span(const struct queue *queue, uint64_t index);
+/* Returns the records from `index` to the end of the span in which their segments add up to `bytes`, or to the end. */
+struct queue_range queue_range_of_bytes(const struct queue *queue, uint64_t index, uint64_t bytes);
 enum queue_filter { QUEUE_IN_MEMORY = 1, QUEUE_LARGE_RECORDS = 2 }; /* A record is large above 32 KiB. */
 /* Returns the oldest complete span at or after `index` that passes all `filters`. The count is 0 if there is none. */
 struct queue_range queue_find_evictable(const struct queue *queue, uint64_t index, unsigned filters);

@@ -52,7 +52,8 @@ void host_release_copy(struct host *host, const struct run_copy *released)
     struct run_copy now = copy_store_describe(&host->copies, copy);
     if (now.held_epoch != released->held_epoch || now.is_on_disk != released->is_on_disk) return;
     if (released->is_late) stored_copy_mark_late(copy);
-    copy_store_release(&host->copies, copy, (struct history_limits){released->history_ms, released->history_bytes});
+    copy_store_release(&host->copies, copy,
+                       (struct history_limits){.age_ms = released->history_ms, .bytes = released->history_bytes});
 }
 
 void host_each_aside(struct host *host, void (*fn)(void *arg, const char *path), void *arg)

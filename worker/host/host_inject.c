@@ -142,6 +142,7 @@ struct discard_task {
     struct thread_task task; /* Posted to the data thread, then back to the control loop. */
     struct runner *runner;
     char *connector;
+    uint64_t bytes;
     int result;
     struct host_discard outcome;
     host_discarded_fn done;
@@ -157,22 +158,28 @@ static void on_discarded(struct thread_task *task)
 static void on_discard(struct thread_task *task) /* Runs on the data thread. */
 {
     struct discard_task *discard = container_of(task, struct discard_task, task);
-    discard->result = runner_discard_queue(discard->runner, text_of(discard->connector), &discard->outcome);
+    discard->result =
+        runner_discard_queue(discard->runner, text_of(discard->connector), discard->bytes, &discard->outcome);
     discard->task.run = on_discarded;
-    if (discard->outcome.discarded > 0)
+    /* A stalled journal may need more discards before it commits this one. The files are already empty. */
+    if (discard->outcome.discarded > 0 && !discard->runner->replication->is_journal_stalled)
         runner_respond(discard->runner, &discard->task, &discard->result);
     else
         mailbox_post(discard->runner->control, &discard->task.item);
 }
-int host_discard_queue(struct host *host, const char *pipeline_id, const char *connector, host_discarded_fn done,
-                       void *arg)
+int host_discard_queue(struct host *host, const char *pipeline_id, const char *connector, uint64_t bytes,
+                       host_discarded_fn done, void *arg)
 {
     const struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL || slot_is_stopped(slot)) return ERR_NOT_FOUND;
     if (slot->runner == NULL || slot->is_runner_closing) return ERR_BUSY;
     struct discard_task *discard = mem_zalloc(sizeof *discard);
-    *discard = (struct discard_task){
-        .task.run = on_discard, .runner = slot->runner, .connector = mem_strdup(connector), .done = done, .arg = arg};
+    *discard = (struct discard_task){.task.run = on_discard,
+                                     .runner = slot->runner,
+                                     .connector = mem_strdup(connector),
+                                     .bytes = bytes,
+                                     .done = done,
+                                     .arg = arg};
     data_thread_post(slot->runner->thread, &discard->task);
     return 0;
 }

@@ -2,14 +2,18 @@
 #include <inttypes.h>
 
 #include "common/json/known_fields.h"
+#include "common/model/state_budget.h"
 #include "coordinator/api/handler.h"
 #include "coordinator/api/worker_calls/inspect.h"
+#include "coordinator/control/state/formats.h"
+
+#define OLDEST_FORMAT 11u /* An earlier worker ignores `oldest`, and would discard the whole queue. */
 
 struct discard {
     const char *connector;
     uint32_t replica; /* The replica that is being requested. */
     uint64_t discarded, remaining;
-    bool has_queue;
+    bool is_partial, has_queue;
     struct text_builder failure; /* Describes the first replica that could not be reached. */
 };
 
@@ -77,12 +81,16 @@ static void request_from(struct request *req, uint32_t replica)
     for (const struct instance *instance = inspect_replica_from(req, replica); instance != NULL;
          instance = inspect_replica_from(req, instance->replica + 1)) {
         discard->replica = instance->replica;
-        if (inspect_is_reachable(instance->current.worker)) {
-            (void)inject_call(req, instance->current.worker, instance->pipeline_id, "discard-queue",
-                              text_builder_view(&body), on_reply, req);
+        const struct worker *worker = instance->current.worker;
+        if (!inspect_is_reachable(worker)) {
+            note_failure(discard, "it has no connected worker");
+        } else if (discard->is_partial && !worker_supports_format(worker, OLDEST_FORMAT)) {
+            note_failure(discard, "its worker must be upgraded before it can discard a part of a queue");
+        } else {
+            (void)inject_call(req, worker, instance->pipeline_id, "discard-queue", text_builder_view(&body), on_reply,
+                              req);
             return;
         }
-        note_failure(discard, "it has no connected worker");
     }
     respond(req);
 }
@@ -93,10 +101,13 @@ void api_pipeline_discard_queue(struct request *req)
     struct discard *discard = request_state(req, sizeof *discard);
     req->free_state = discard_free;
     discard->connector = json_text_or(req->body, "connector", NULL);
-    if (known_fields_check(req->body, "connector", "", &why) != 0)
+    discard->is_partial = json_get(req->body, "oldest") != NULL;
+    if (known_fields_check(req->body, "connector oldest", "", &why) != 0)
         request_fail(req, 400, "invalid_request", "%s", text_builder_cstr(&why));
     else if (discard->connector == NULL)
         request_fail(req, 400, "invalid_request", "connector must be a string");
+    else if (discard->is_partial && discard_size_parse(json_text_or(req->body, "oldest", "")) == 0)
+        request_fail(req, 400, "invalid_request", "oldest " DISCARD_SIZE_SYNTAX);
     else if (inspect_check_pipeline(req))
         request_from(req, 0);
 }

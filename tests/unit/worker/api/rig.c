@@ -108,7 +108,7 @@ int host_inject(struct host *host, const char *id, struct host_request request, 
     return 0;
 }
 int host_discard_queue(struct host *host UNUSED, const char *pipeline_id UNUSED, const char *connector UNUSED,
-                       host_discarded_fn done UNUSED, void *arg UNUSED)
+                       uint64_t bytes UNUSED, host_discarded_fn done UNUSED, void *arg UNUSED)
 {
     return ERR_BUSY;
 }

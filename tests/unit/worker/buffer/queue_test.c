@@ -76,7 +76,7 @@ static void reload(struct worker *w)
     CHECK(queue_load(&w->queue, bytes_buffer_view(&snapshot)));
 }
 
-static void copy(struct worker *to, const struct worker *from)
+static void copy(struct worker *to, struct worker *from)
 {
     OWNED(bytes_buffer) bytes = {0};
     queue_free(&to->queue);

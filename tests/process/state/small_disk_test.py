@@ -1,0 +1,183 @@
+"""The backlogs of a worker share its disk, never fill it, and can be discarded when something else has."""
+import contextlib
+import json
+import re
+import shlex
+
+import pytest
+
+from tests.harness.cli import perun
+from tests.harness.cluster import Cluster
+from tests.harness.load import Sink, Source
+from tests.harness.process import wait_until
+from tests.harness.small_disk import MIB, SmallDisk
+from tests.harness.webhook import Webhook
+
+PAD_BYTES = 16000
+PIECE = json.dumps("x" * 2000)  # A longer string literal does not compile.
+PER_MIB = MIB // PAD_BYTES
+SEND_WINDOW = 1024
+
+
+def archive(name):
+    """Each input has a small result, and a large one that waits for the webhook."""
+    return f"""
+stream In = SensorReading.from(mq, topic: "in/{name}")
+stream Counts = In.emit(seq, count: (prev(count) ?? 0) + 1).to(mq, topic: "out/{name}")
+stream Kept = In.emit(seq, name: "{name}", pad: [{", ".join([PIECE] * (PAD_BYTES // 2000))}]).to(hook)
+"""
+
+
+class Site:
+    """One disk for each worker. The webhook is down at first."""
+
+    def __init__(self, stack, folder, *sizes_mib, has_coordinator=False):
+        self.stack, self.is_up, self.received, self.sources, self.results = stack, False, {}, {}, {}
+        self.disks = [stack.enter_context(SmallDisk(folder / f"disk{i}", mib)) for i, mib in enumerate(sizes_mib)]
+        self.disk = self.disks[0]
+        self.hook = stack.enter_context(Webhook(self.respond))
+        cluster = Cluster(coordinators=1, workers=len(sizes_mib))
+        for worker, disk in zip(cluster.workers, self.disks):
+            worker.prefix = [*disk.prefix, *worker.prefix]
+            worker.flags += ["--state-dir", disk.folder / "state"]
+        if has_coordinator:
+            node = cluster.coordinators[0]
+            node.prefix, node.data_dir = [*self.disk.prefix, *node.prefix], self.disk.folder / "coordinator"
+        self.cluster = stack.enter_context(cluster)
+        cluster.add_mqtt_connector()
+        cluster.add_connector("hook", "http", {"url": self.hook.url, "batch": "50"})
+
+    def respond(self, request):
+        for seq, name in re.findall(rb'"seq":(\d+),"name":"(\w+)"', request.body) if self.is_up else []:
+            self.received[name.decode()].add(int(seq))
+        self.hook.requests.clear()
+        self.hook.accepted.clear()
+        return 200 if self.is_up else 503
+
+    def deploy(self, *names, **fields):
+        port = self.cluster.broker.port
+        for name in names:
+            self.cluster.deploy(name, {"p": {"source": archive(name), "worker_affinity": "w1", **fields}})
+            self.results[name] = self.stack.enter_context(
+                contextlib.closing(Sink(port, [f"out/{name}"], client_id=f"sink-{name}"))
+            )
+            self.sources[name] = self.stack.enter_context(
+                contextlib.closing(Source(port, [f"in/{name}"], client_id=f"source-{name}"))
+            )
+            self.received[name] = set()
+
+    def queue(self, mib, *names):
+        for left in range(mib * PER_MIB, 0, -400):  # The broker's queue holds 1,000 messages.
+            for name in names:
+                self.sources[name].publish(min(left, 400))
+            for name in names:
+                assert self.results[name].wait_distinct(self.sources[name].sent, 60)
+
+    def conditions(self, name):
+        return {c["type"]: c for c in self.cluster.api().get(f"pipelines/{name}/p").json["conditions"]}
+
+    def drain(self, name):
+        """Returns the numbers of the results that never arrived, after checking that they were counted."""
+        self.is_up, sent = True, self.sources[name].sent
+        wait_until(lambda: sent - 1 in self.received[name], 90, "the newest result")
+
+        def is_counted():
+            return self.conditions(name).get("outputs_lost", {}).get("count", 0) == sent - len(self.received[name])
+
+        wait_until(is_counted, 60, "the count of the lost results", every=0.2)
+        return sorted(set(range(sent)) - self.received[name])
+
+
+@pytest.fixture
+def site(tmp_path):
+    with contextlib.ExitStack() as stack:
+        yield lambda *sizes_mib, **options: Site(stack, tmp_path, *sizes_mib, **options)
+
+
+def is_oldest_run(lost):
+    return lost == list(range(lost[0], lost[-1] + 1)) and lost[0] < SEND_WINDOW + PER_MIB
+
+
+def test_largest_backlogs_lose_their_oldest_results_and_leave_the_reserve(site):
+    site = site(440)
+    site.deploy("small", "idle", "busy")
+    site.queue(25, "small")
+    site.queue(100, "idle")
+    assert not any("outputs_lost" in site.conditions(name) for name in site.sources)
+    site.queue(150, "busy")
+    site.cluster.workers[0].kill()
+    site.cluster.workers[0].start()
+    site.queue(100, "busy")
+    assert site.drain("small") == []
+    assert is_oldest_run(site.drain("idle")) and is_oldest_run(site.drain("busy"))
+    assert len(site.received["busy"]) > 50 * PER_MIB and site.disk.least_free_mib >= 96
+
+
+def test_inputs_of_a_paused_rule_leave_the_reserve_at_full_speed(site):
+    site = site(400)
+    site.cluster.deploy("g", {"p": {"source": 'stream S = E.from(mq, topic: "in").emit(seq).to(mq, topic: "out")'}})
+    assert site.cluster.api().post("pipeline-groups/g/pause", {}).status == 200
+    wait_until(lambda: site.cluster.api().get("pipeline-groups/g").json["status"] == "paused", what="the pause")
+    with contextlib.closing(Source(site.cluster.broker.port, ["in"])) as source:
+        for seq in range(900):  # All of them fit into the broker's queue.
+            event = {"event_type": "E", "seq": seq, "blob": "x" * 600000}
+            source.client.publish("in", json.dumps(event), qos=1)
+
+        def count_lost():
+            return site.conditions("g").get("inputs_lost", {}).get("count", 0)
+
+        wait_until(lambda: count_lost() > 600, 90, "the discards", every=0.2)
+    assert site.disk.least_free_mib >= 96
+
+
+def test_standby_with_a_smaller_disk_is_reported_and_costs_no_backlog(site):
+    site = site(900, 340)
+    site.deploy("big")
+    wait_until(lambda: "standby_missing" not in site.conditions("big"), what="the standby")
+    site.queue(260, "big")
+
+    def is_reported():
+        return "w2 cannot hold the backlog" in (site.conditions("big").get("standby_missing", {}).get("cause") or "")
+
+    wait_until(is_reported, 60, "the refusal", every=0.2)
+    assert site.drain("big") == [] and site.disks[1].least_free_mib >= 64
+
+
+def stall(site, name):
+    """Restarts the worker on a full disk, so that its journal cannot be replaced. Returns the advice."""
+    site.cluster.workers[0].process.terminate()
+    site.disk.fill()
+    site.cluster.workers[0].start()
+    return wait_until(lambda: site.conditions(name).get("journal_failed"), 60, "journal_failed", every=0.2)["fix"]
+
+
+def test_printed_command_heals_a_journal_that_is_stalled_by_a_full_disk(site):
+    site = site(400)
+    site.deploy("a", state={"disk": "sync"})
+    site.queue(80, "a")
+    assert re.match(r"free \d+ MiB", stall(site, "a")) and "outputs_lost" not in site.conditions("a")
+    command = re.search(r"run: perun (discard-queue .*?--yes)", " ".join(perun(site.cluster, "doctor").stdout.split()))
+    assert perun(site.cluster, *shlex.split(command[1])).returncode == 0
+    site.queue(1, "a")
+    lost = site.drain("a")
+    assert is_oldest_run(lost) and len(lost) < 35 * PER_MIB and "state_lost" not in site.conditions("a")
+
+
+def test_delivery_frees_a_full_disk(site):
+    site = site(400)
+    site.deploy("a")
+    site.queue(40, "a")
+    stall(site, "a")
+    assert site.drain("a") == []
+    wait_until(lambda: "journal_failed" not in site.conditions("a"), 60, "a new journal", every=0.2)
+
+
+def test_delete_frees_a_full_disk_that_the_coordinator_shares(site):
+    site = site(400, has_coordinator=True)
+    site.deploy("a", state={"disk": "sync"})
+    site.queue(40, "a")
+    stall(site, "a")
+    site.cluster.coordinators[0].process.wait_line("storage_full")
+    result = perun(site.cluster, "delete", "group", "a", "--discard-backlog", "--yes")
+    assert result.returncode == 0, result
+    wait_until(lambda: not list(site.disk.view.glob("state/*.queue")), 60, "the files to be deleted")
