@@ -282,7 +282,7 @@ coordinator:
     description: |-
       Returns 503 unless all checks pass:
 
-      - `storage`: At least 16 MiB of disk space is free. With less, a leader rejects writes with 503 `storage_full`.
+      - `storage`: At least 16 MiB of disk space is free. With less, a leader rejects all writes except deletions with 503 `storage_full`.
         The check also fails while the disk does not store entries that the other coordinators have committed.
       - `leader`: A leader is known.
       - `applied`: The coordinator has caught up with the Raft log since it started.
@@ -778,8 +778,8 @@ coordinator:
     tag: pipeline-groups
     description: >-
       [Discards the outputs](../../how-to/sink-outages.md#discard-a-backlog) that all replicas have queued for a
-      connector.
-    request: {properties: {connector: string}}
+      connector. With `oldest`, such as `100MiB`, each replica discards only that much.
+    request: {properties: {connector: string, oldest: string}, optional: [oldest]}
     responses: {200: DiscardedQueue}
     errors: [group_not_found, pipeline_not_found, connector_not_found, routing_failed]
   migrate:
@@ -1149,7 +1149,7 @@ worker:
     summary: Discard a queue
     tag: worker-api
     internal: true
-    request: {properties: {connector: string}, additionalProperties: true}
+    request: {properties: {connector: string, oldest: string}, optional: [oldest], additionalProperties: true}
     responses: {200: DiscardedQueue}
     errors: [pipeline_not_found, connector_not_found, not_ready]
   worker_api_pipeline_state:
@@ -1519,7 +1519,7 @@ schemas:
         Kafka. It excludes `replicas` and `partition_key`.
       buffer: >-
         The space for the [backlogs](../../how-to/sink-outages.md) of each replica, from `1MiB` to `64GiB`. The default
-        is `1GiB`.
+        is the [room on the worker's disk](../../operations/sizing.md#disk-space-for-backlogs), or `1GiB` with `block`.
       on_full: >-
         When the buffer is full, `discard` (the default) drops the oldest records of the largest backlog. `block` stops
         reading.

@@ -53,7 +53,7 @@ static void observe_journal(struct runner *runner)
         uint64_t free_bytes = space_measure(state_dir_follow(replication->state_dir));
         uint64_t needed = replication->failed_snapshot_bytes;
         uint64_t mib = ((needed > free_bytes ? needed - free_bytes : 0) / MIB / STEP_MIB + 2) * STEP_MIB;
-        text_append_format(&fix, "free %" PRIu64 " MiB on the disk of the worker's state directory", mib);
+        text_append_format(&fix, "free %" PRIu64 " MiB of space on the disk of the worker's state directory", mib);
         /* The snapshot of one feed frees enough for the next. */
         has_command =
             buffer->is_writable && space_is_largest(&buffer->claim) && append_command(&fix, runner->feed, mib);
