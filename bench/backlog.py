@@ -2,11 +2,11 @@
 import contextlib
 import json
 import pathlib
-import re
 import tempfile
 import time
 from typing import Any
 
+from bench.expiry import peak_mib
 from bench.windows import row
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source
@@ -68,12 +68,12 @@ def outage(folder: pathlib.Path, feeds: int) -> list[dict[str, Any]]:
         archives.is_up, started = True, time.monotonic()
         wait_until(archives.is_drained, 600, "the backlogs to drain", every=0.2)
         drain_s = time.monotonic() - started
-        peak_kib = re.findall(r"VmHWM:\s*(\d+)", pathlib.Path(f"/proc/{worker.process.pid}/status").read_text())[0]
-        return [
-            row(f"feeds_{feeds}.least_free", disk.least_free_mib, "MiB", 1),
-            row(f"feeds_{feeds}.peak_memory", int(peak_kib) / 1024, "MiB", 1),
-            row(f"feeds_{feeds}.drain", drain_s, "s", 1),
-        ]
+        memory_mib = peak_mib(worker.process)
+    return [
+        row(f"feeds_{feeds}.least_free", disk.least_free_mib, "MiB", 1),
+        row(f"feeds_{feeds}.peak_memory", memory_mib, "MiB", 1),
+        row(f"feeds_{feeds}.drain", drain_s, "s", 1),
+    ]
 
 
 def copy(folder: pathlib.Path, mib: int) -> dict[str, Any]:
@@ -89,7 +89,8 @@ def copy(folder: pathlib.Path, mib: int) -> dict[str, Any]:
             return bool((cluster.placements_of("g0")["p"]["standby"] or {}).get("in_sync"))
 
         wait_until(is_in_sync, 1200, "the standby", every=0.1)
-        return dict(row(f"copy_{mib}_mib", (time.monotonic() - started) * 1024 / mib, "s/GiB", 1))
+        copy_s = time.monotonic() - started
+    return dict(row(f"copy_{mib}_mib", copy_s * 1024 / mib, "s/GiB", 1))
 
 
 def run(quick: bool) -> list[dict[str, Any]]:
