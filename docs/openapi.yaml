@@ -282,7 +282,7 @@ coordinator:
     description: |-
       Returns 503 unless all checks pass:
 
-      - `storage`: At least 16 MiB of disk space is free. With less, a leader rejects all writes except deletions with 503 `storage_full`.
+      - `storage`: At least 16 MiB of disk space is free. With less, a leader accepts only deletions (`storage_full`).
         The check also fails while the disk does not store entries that the other coordinators have committed.
       - `leader`: A leader is known.
       - `applied`: The coordinator has caught up with the Raft log since it started.
