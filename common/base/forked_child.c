@@ -4,6 +4,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <signal.h>
+#include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/wait.h>
@@ -12,6 +13,7 @@
 #include "common/base/file.h"
 
 #define NICENESS 10 /* A background child must not take CPU time away from its parent. */
+#define PIECE_BYTES (2u << 20) /* A multiple of the page size. */
 
 static bool read_all(int fd, void *data, size_t length)
 {
@@ -36,13 +38,34 @@ static void isolate_child(int out, pid_t parent)
     (void)close_range((unsigned)out + 1, ~0u, 0);
 }
 
+/* If memory runs out, the kernel then kills the child instead of its larger parent. */
+static void volunteer_for_oom_kill(void)
+{
+    int fd = open("/proc/self/oom_score_adj", O_WRONLY | O_CLOEXEC);
+    if (fd < 0) return;
+    (void)!write(fd, "1000", 4);
+    (void)close(fd);
+}
+
+/* Frees each piece once the parent has it, so that the two processes together have only one copy. */
+static bool hand_over(int out, uint8_t *data, size_t length)
+{
+    for (size_t piece; length > 0; data += piece, length -= piece) {
+        piece = PIECE_BYTES - (uintptr_t)data % PIECE_BYTES;
+        if (piece > length) piece = length;
+        if (!file_write(out, data, piece)) return false;
+        if (piece == PIECE_BYTES) (void)madvise(data, piece, MADV_DONTNEED);
+    }
+    return true;
+}
+
 /* Writes the length and then the content. Uses _exit to skip the parent's exit handlers. */
 static _Noreturn void write_state(forked_child_fn write, void *self, int out)
 {
     struct bytes_buffer content = {0};
     bool is_ok = write(self, &content) == 0;
     uint64_t length = content.length;
-    is_ok = is_ok && file_write(out, &length, sizeof length) && file_write(out, content.data, content.length);
+    is_ok = is_ok && file_write(out, &length, sizeof length) && hand_over(out, content.data, content.length);
     _exit(is_ok ? 0 : 1);
 }
 
@@ -65,6 +88,7 @@ int forked_child_start_with(struct forked_child *child, enum forked_child_priori
     if (process == 0) {
         if (input >= 0) (void)dup2(input, STDIN_FILENO);
         isolate_child(ends[1], parent);
+        volunteer_for_oom_kill();
         if (priority == FORKED_CHILD_BACKGROUND) (void)setpriority(PRIO_PROCESS, 0, NICENESS);
         write_state(write, self, ends[1]);
     }
