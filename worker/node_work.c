@@ -150,6 +150,12 @@ static void add_pipeline_metrics(void *arg, const struct host_view *view)
     };
 }
 
+static void on_memory_limit(void *self, uint64_t limit_bytes)
+{
+    const struct worker_node *node = self;
+    host_set_memory_limit(node->host, limit_bytes);
+}
+
 static void on_fill_heartbeat(void *self, struct arena *arena, struct wire_heartbeat *heartbeat)
 {
     struct worker_node *node = self;
@@ -178,6 +184,7 @@ struct agent_work node_work(struct worker_node *node)
                                .release_copy = on_release_copy,
                                .on_withdrawals_recorded = on_withdrawals_recorded,
                                .set_link = on_link,
+                               .set_memory_limit = on_memory_limit,
                                .reset_epochs = on_reset_epochs,
                                .has_primary = on_has_primary,
                                .fill_heartbeat = on_fill_heartbeat,

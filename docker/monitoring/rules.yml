@@ -125,6 +125,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a sink accepts no outputs."
           runbook: docs/operations/runbooks.md#perunsinkfailing
+      - alert: PerunMemoryHold
+        expr: max by (group, pipeline) (perun_cluster_condition{type="memory_hold"}) > 0
+        for: 10s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline is on hold, because its state would outgrow the worker's memory."
+          runbook: docs/operations/runbooks.md#perunmemoryhold
       - alert: PerunBufferFull
         expr: max by (group, pipeline) (perun_cluster_condition{type="buffer_full"}) > 0
         for: 10s
@@ -237,6 +244,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: state_at_limit; `perun doctor` shows the cause."
           runbook: docs/operations/runbooks.md#perunstateatlimit
+      - alert: PerunMemoryLow
+        expr: max by (group, pipeline) (perun_cluster_condition{type="memory_low"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline has a large state, and its worker is running out of memory."
+          runbook: docs/operations/runbooks.md#perunmemorylow
       - alert: PerunResultsIncomplete
         expr: max by (group, pipeline) (perun_cluster_condition{type="results_incomplete"}) > 0
         for: 60s

@@ -54,6 +54,7 @@ VALUES = {
         "heartbeat_timeout",
         "coordinator_gone",
         "out_of_memory",
+        "low_memory",
     },
     ("perun_cluster_proposals_total", "result"): {"applied", "refused", "unknown"},
     ("perun_cluster_forwarded_requests_total", "result"): {"ok", "no_leader", "unreachable", "timeout"},

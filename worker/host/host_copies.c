@@ -2,6 +2,8 @@
 #include "common/base/limits.h"
 #include "worker/host/host_internal.h"
 
+#define NEED_PER_JOURNAL_BYTE 3u /* A loaded state takes up to twice its snapshot, and the next snapshot adds one. */
+
 enum copy_use {
     USE_NONE,
     USE_ENDING, /* The copy may still change. */
@@ -54,6 +56,21 @@ void host_release_copy(struct host *host, const struct run_copy *released)
     if (released->is_late) stored_copy_mark_late(copy);
     copy_store_release(&host->copies, copy,
                        (struct history_limits){.age_ms = released->history_ms, .bytes = released->history_bytes});
+}
+
+void host_set_memory_limit(struct host *host, uint64_t limit_bytes)
+{
+    uint64_t reserved_bytes = 0;
+    MAP_EACH (entry, &host->copies.copies) {
+        const struct stored_copy *copy = entry->value;
+        const struct pipeline_slot *slot = host_slot(host, copy->pipeline_id);
+        if (slot == NULL || slot_is_stopped(slot) || slot->runner != NULL || slot->standby_session != NULL) continue;
+        enum restore_phase phase = slot->restore.phase;
+        if (copy->journal.is_on_disk &&
+            (phase == RESTORE_LOCATING || phase == RESTORE_READING || phase == RESTORE_LOADING))
+            reserved_bytes += copy->journal_bytes * NEED_PER_JOURNAL_BYTE;
+    }
+    runners_set_memory(limit_bytes, reserved_bytes);
 }
 
 void host_each_aside(struct host *host, void (*fn)(void *arg, const char *path), void *arg)

@@ -124,6 +124,21 @@ uint64_t pipeline_memory_bytes(const struct pipeline *p)
     return p->budget.used_bytes;
 }
 
+struct pipeline_footprint pipeline_footprint(const struct pipeline *p)
+{
+    uint64_t keys = 0, timers = 0, other_bytes = pipeline_runtime_bytes(p);
+    struct pipeline_footprint sum = {p->budget.used_bytes, other_bytes, other_bytes, false};
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        const struct store *store = &p->stages.stateful[i]->store;
+        sum.state_bytes += store_resident_bytes(store);
+        sum.snapshot_bytes += store_snapshot_bytes(store);
+        keys += store->count;
+        timers += store->timers_count;
+    }
+    sum.is_expiring = timers * 2 > keys;
+    return sum;
+}
+
 void pipeline_set_runtime_bytes(struct pipeline *p, uint64_t bytes)
 {
     p->budget.used_bytes += bytes - pipeline_runtime_bytes(p);

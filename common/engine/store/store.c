@@ -493,6 +493,17 @@ struct cell *store_pop_due(struct store *store, int64_t now_ms)
     return cell;
 }
 
+/* ---- Estimated sizes ---- */
+size_t store_resident_bytes(const struct store *store)
+{
+    return store->pool.used_bytes + store->pool.free_bytes + store->pool.blocks * sizeof(size_t) +
+           (size_t)store->count * CELL_INDEX_BYTES + store->timers_count * sizeof(struct store_entry);
+}
+size_t store_snapshot_bytes(const struct store *store)
+{
+    return store->pool.logical_bytes - store->count * (CELL_INDEX_BYTES - sizeof(struct cell *));
+}
+
 /* ---- Serialization ---- */
 static void write_record(struct store_record layout, const struct retained *values, const void *bytes,
                          struct bytes_buffer *out)

@@ -188,6 +188,11 @@ static inline bool store_may_be_due(const struct store *store, int64_t now_ms)
  * Returns NULL if no cell is due. */
 struct cell *store_pop_due(struct store *store, int64_t now_ms);
 
+/* ---- Estimated sizes ---- */
+/* Counts the indexes at their average size, so that the result does not jump when they double. */
+size_t store_resident_bytes(const struct store *store);
+size_t store_snapshot_bytes(const struct store *store); /* The memory that store_write needs. */
+
 /* ---- Serialization ---- */
 void store_write(const struct store *store, struct bytes_buffer *out);
 /* Serializes the store as if it contained only the given cells. */

@@ -13,10 +13,11 @@
 #include "common/base/clock.h"
 #include "coordinator/control/state/health.h"
 
+#define RECENT_LOSS_MS 60000u
 #define NAME(suffix) "perun_cluster_" suffix
 
-static const char *const lost_causes[] = {"closed", "pong_timeout", "heartbeat_timeout", "coordinator_gone",
-                                          "out_of_memory"};
+static const char *const lost_causes[] = {"closed",           "pong_timeout",  "heartbeat_timeout",
+                                          "coordinator_gone", "out_of_memory", "low_memory"};
 
 /* ---- Helpers and registration ---- */
 static void gauge(struct api *api, const char *name, const char *help, double value)
@@ -500,6 +501,15 @@ static void log_waiting(struct api *api, uint32_t at)
     }
 }
 
+/* Followers log this too, because the operator looks at the machine of the worker. A start replays old events. */
+static void log_out_of_memory(const struct history_event *event)
+{
+    if (event->kind == HISTORY_WORKER_LOST && event->why != NULL && strstr(event->why, "out of memory") != NULL &&
+        clock_wall_ms() < event->at_ms + RECENT_LOSS_MS)
+        log_event(EVENT_WORKER_OUT_OF_MEMORY, "worker=%s fix=%s", log_quote(event->subject_id),
+                  log_quote("give the worker or its machine more memory; for further steps, run: perun doctor"));
+}
+
 void cluster_metrics_process_history(struct api *api)
 {
     const struct control *control = backend_control(api->backend);
@@ -507,6 +517,7 @@ void cluster_metrics_process_history(struct api *api)
     uint32_t at = control->history_count;
     while (at > 0 && control_history(control, at - 1)->index > api->history_seen) at--;
     for (uint32_t i = at; is_leader && i < control->history_count; i++) process_event(api, control_history(control, i));
+    for (uint32_t i = at; i < control->history_count; i++) log_out_of_memory(control_history(control, i));
     if (is_leader) log_pipeline_problems(control, at);
     if (is_leader) log_waiting(api, at);
     if (!is_leader && api->has_logged_waiting) { /* The next leader logs the end of this wait. */

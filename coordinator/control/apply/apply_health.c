@@ -22,7 +22,8 @@ void health_on_assigned(struct instance *instance, bool is_same_program, uint64_
         struct condition_record *record = &instance->conditions.items[i];
         /* These describe one worker or one copy of the state. */
         bool is_local = record->type == CONDITION_JOURNAL_FAILED || record->type == CONDITION_STATE_AT_LIMIT ||
-                        record->type == CONDITION_STANDBY_MISSING || record->type == CONDITION_DIRECTORY_MOVED;
+                        record->type == CONDITION_STANDBY_MISSING || record->type == CONDITION_DIRECTORY_MOVED ||
+                        record->type == CONDITION_MEMORY_LOW;
         if (!is_same_program || is_local || condition_def(record->type).severity == SEVERITY_INFO)
             record->retained_until_ms = 1;
         else if (record->retained_until_ms == 0 || at_ms < record->retained_until_ms)

@@ -150,16 +150,19 @@ void liveness_heartbeat(struct liveness *l, uint64_t session, uint64_t events_pr
     s->pipelines_running = pipelines_running;
 }
 
-void liveness_memory(struct liveness *l, uint64_t session, bool is_short)
+void liveness_memory(struct liveness *l, uint64_t session, bool is_at_limit, bool is_low)
 {
     struct liveness_session *s = find(l, session);
-    if (s != NULL) s->is_short_of_memory = is_short;
+    if (s == NULL) return;
+    s->memory_cause = is_at_limit ? WORKER_REASON_OUT_OF_MEMORY
+                      : is_low    ? WORKER_REASON_LOW_MEMORY
+                                  : WORKER_REASON_NONE;
 }
 
 enum worker_reason liveness_close_cause(const struct liveness *l, uint64_t session)
 {
     const struct liveness_session *s = find(l, session);
-    return s != NULL && s->is_short_of_memory ? WORKER_REASON_OUT_OF_MEMORY : WORKER_REASON_CLOSED;
+    return s != NULL && s->memory_cause != WORKER_REASON_NONE ? s->memory_cause : WORKER_REASON_CLOSED;
 }
 
 void liveness_closed(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node,

@@ -44,7 +44,7 @@ struct liveness_session {
     uint64_t unreachable_ms; /* Time of the last failed probe, or 0. */
     uint64_t events_processed; /* From the last heartbeat. */
     uint32_t pipelines_running;
-    bool is_short_of_memory;
+    enum worker_reason memory_cause; /* Explains a close after the last heartbeat, unless it is WORKER_REASON_NONE. */
 };
 
 struct liveness_node { /* Liveness of another coordinator. */
@@ -81,7 +81,7 @@ void liveness_record_message(struct liveness *l, uint64_t session,
                              uint64_t now_ms); /* Call for every message received. */
 void liveness_heartbeat(struct liveness *l, uint64_t session, uint64_t events_processed, uint32_t pipelines_running,
                         uint64_t now_ms);
-void liveness_memory(struct liveness *l, uint64_t session, bool is_short);
+void liveness_memory(struct liveness *l, uint64_t session, bool is_at_limit, bool is_low);
 /* Returns the cause to record when a local session's connection closes unexpectedly. */
 enum worker_reason liveness_close_cause(const struct liveness *l, uint64_t session);
 /* Marks a session as closed, adding it if it is unknown. Only the first cause is recorded. */

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "coordinator/control/plan/planner.h"
+#include "coordinator/control/state/formats.h"
 
 #define STAY_FAILURES_MAX 2u /* Another worker is tried after more consecutive failures than this. */
 #define STATE_TIMEOUT_FACTOR 20u /* Extends plan_policy.stuck_ms while a worker may be saving or loading state. */
@@ -68,6 +69,7 @@ static void add_loss(struct planner *p, const struct worker *worker, enum worker
     cmd->worker_lost.id = command_text(cmd, text_of(worker->id));
     cmd->worker_lost.incarnation = worker->incarnation;
     cmd->worker_lost.session = worker->session;
+    if (cause == WORKER_REASON_LOW_MEMORY && control_format(p->in->control) < 11) cause = WORKER_REASON_CLOSED;
     cmd->worker_lost.cause = cause;
     cmd->worker_lost.silent_ms = liveness_silent_ms(p->in->liveness, worker->session, p->in->now_ms);
     cmd->worker_lost.silent_since_ms = p->in->wall_ms - cmd->worker_lost.silent_ms;

@@ -6,6 +6,7 @@
 #include "common/base/mem.h"
 #include "coordinator/control/state/copies.h"
 #include "coordinator/control/state/dependencies.h"
+#include "coordinator/control/state/formats.h"
 #include "coordinator/control/state/state_internal.h"
 
 #define UPDATE_MS 5000u /* A new count or cause of a visible condition is committed at most once per period. */
@@ -75,6 +76,7 @@ bool health_report_is_due(const struct control *c, const struct worker *worker, 
     const struct instance *instance = control_instance(c, report->pipeline_id);
     enum condition_type type = condition_find(report->type);
     if (instance == NULL || type == CONDITION_TYPES) return false;
+    if ((type == CONDITION_MEMORY_HOLD || type == CONDITION_MEMORY_LOW) && control_format(c) < 11) return false;
     bool is_past_loss = condition_def(type).kind == CONDITION_KIND_LOSS && report->epoch < instance->current.epoch &&
                         instance_was_assigned_to(instance, worker);
     if (!is_past_loss && instance_seq(instance, worker, report->epoch) == NULL) return false;

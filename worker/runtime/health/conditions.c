@@ -16,6 +16,8 @@
 /* The number of checks for which an ongoing condition must hold before it is reported. */
 static const uint32_t delays[CONDITION_TYPES] = {
     [CONDITION_SINK_FAILING] = 3,
+    [CONDITION_MEMORY_HOLD] = 3,
+    [CONDITION_MEMORY_LOW] = 2,
     [CONDITION_GUARANTEE_WEAKENED] = 2,
     [CONDITION_STALLED] = SUSTAINED_CHECKS,
     [CONDITION_INPUTS_UNUSABLE] = SUSTAINED_CHECKS,

@@ -57,7 +57,7 @@ static void counts_collect(const struct runner *runner, struct host_counts *out)
     for (uint32_t i = 0; i < runner->channels_count; i++) {
         const struct channel_listening *listening = &runner->channels[i]->data->listening;
         out->sources_not_listening +=
-            !runner->data->is_paused && listening->is_tracked && listening->applied == PIPELINE_NOT_LISTENING;
+            !runner_is_parked(runner) && listening->is_tracked && listening->applied == PIPELINE_NOT_LISTENING;
         const struct gap_counts *numbers = &runner->channels[i]->data->sequence.counts;
         out->input_gaps += numbers->missing;
         out->input_repeats += numbers->repeated + runner->channels[i]->data->redelivered;

@@ -123,7 +123,7 @@ uint64_t input_queue_count_messages(struct member *member)
                                         .processed = member->processed,
                                         .filters_hash = member->filters_hash,
                                         .end = member->feed->input_queue.records.count - member->cursor.index};
-        if (!member->runner->data->is_paused) return count->end; /* The cursor is probably still moving. */
+        if (!runner_is_parked(member->runner)) return count->end; /* The cursor is probably still moving. */
     }
     for (uint32_t i = 0; i < COUNTED_RECORDS_MAX && count->next < count->end; i++, count->next++) {
         if (input_queue_read(member->feed, NULL, member->cursor.index + count->next, &record, &sequence) != 0) break;
