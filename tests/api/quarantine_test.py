@@ -1,7 +1,11 @@
 """Tests the quarantine and release of pipelines whose workers repeatedly run out of memory. The workers are
 scripted."""
+import json
+import subprocess
+
 from conftest import assert_error, spec
 
+from tests.harness.cluster import binary
 from tests.harness.process import wait_until
 
 LIMIT = 100_000_000
@@ -82,6 +86,25 @@ def test_low_memory_crashes_and_graceful_shutdowns_do_not_quarantine(fresh_clust
     assert 'perun_cluster_workers_lost_total{cause="closed"} 4' in coordinator.api.get("/metrics").body.decode()
     assert " info " in coordinator.process.wait_line("cause=stopped index=")
     assert placement(coordinator.api)["status"] != "Quarantined"
+
+
+def test_a_full_machine_is_named_on_every_coordinator_and_causes_no_quarantine(stable_trio, add_worker):
+    home = stable_trio.followers()[0]
+    wait_until(lambda: stable_trio.api().get("members").json["format"] >= 11, 60, "the format")
+    deploy(home, add_worker)
+    for number in range(2, 5):
+        worker = add_worker(home, "w-1", incarnation=number)
+        wait_until(lambda: placement(home.api)["status"] == "Running", 10, "px to run")
+        worker.send({"type": "Heartbeat", "events_processed": 0, "pipelines_running": 0, "memory_low": True})
+        worker.wait("HeartbeatAck")
+        worker.abort()
+        wait_until(lambda: len(losses(home.api)) == number, 10, "the worker_lost event")
+    assert losses(home.api)[1:] == ["its machine was probably out of memory"] * 3
+    assert placement(home.api)["status"] != "Quarantined"
+    for coordinator in stable_trio.coordinators:
+        assert "worker=w-1" in coordinator.process.wait_line(" worker_out_of_memory ")
+        doctor = subprocess.run([binary(), "doctor", "-o", "json", "--server", coordinator.url], capture_output=True)
+        assert "worker_out_of_memory" in [finding["kind"] for finding in json.loads(doctor.stdout)["findings"]]
 
 
 def test_release_of_an_unknown_pipeline_returns_404(api):

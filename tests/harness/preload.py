@@ -75,6 +75,14 @@ def full_disk():
     return {"LD_PRELOAD": _build_library("full_disk.c")}
 
 
+def small_machine(meminfo, mib):
+    """Returns an environment in which the machine has this much memory. A further call changes the size."""
+    staged = meminfo.with_suffix(".new")
+    staged.write_text(f"MemTotal: {mib << 10} kB\nMemAvailable: {mib << 10} kB\n")
+    staged.rename(meminfo)
+    return {"LD_PRELOAD": _build_library("small_machine.c"), "MEMINFO": str(meminfo)}
+
+
 class PowerCut:
     """Simulates power failures for a worker that is started with the environment `env`."""
 

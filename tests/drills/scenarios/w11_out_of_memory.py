@@ -8,8 +8,6 @@ happen after two consecutive crashes and last until the pipeline is released.
 
 A crash counts toward quarantine only if the worker has reported high memory use. A full run checks that this report
 arrives in time. A quick run throttles the input to wait for it (see `Valve`)."""
-import os
-import pathlib
 import signal
 import socket
 import threading
@@ -19,8 +17,9 @@ import paho.mqtt.publish as publish
 from tests.drills.filter_rig import FilterRig
 from tests.drills.rig import HANG_S
 from tests.harness.broker import Bridge
+from tests.harness.cgroups import Limits, hierarchy
 from tests.harness.cluster import Broker
-from tests.harness.process import Skip, free_port, wait_until
+from tests.harness.process import free_port, wait_until
 from tests.harness.sockets import sockets
 
 ABOUT = {"id": "D-W11", "title": "Worker out of memory", "n": 5, "quick": 1, "local_only": "needs to create cgroups"}
@@ -32,8 +31,6 @@ STEP_BYTES = 4 * EVENT_BYTES
 EVENTS = 160  # Together, these events exceed the worker's memory limit.
 WINDOW = 200
 CRASHES_MAX = 2
-ROOT_V2 = pathlib.Path("/sys/fs/cgroup")
-ROOT_V1 = ROOT_V2 / "memory"
 # A long connector timeout ensures that the pipeline runs out of memory first, even on a slow machine.
 LONG_TIMEOUT = {"response_timeout_ms": "600000"}
 # A worker under memory pressure may stall. It must not time out before the kernel kills it.
@@ -110,50 +107,6 @@ class Valve(Bridge):
             known["memory_used_bytes"] >= SHORT_BYTES
             and self.reported_by.setdefault(figures, process.pid) == process.pid
         )
-
-
-def hierarchy():
-    """Return the memory cgroup root, the name of the limit file and the name of the file that counts OOM kills."""
-    if (ROOT_V2 / "cgroup.controllers").exists():
-        found = ROOT_V2, "memory.max", "memory.events"
-        if "memory" not in (ROOT_V2 / "cgroup.subtree_control").read_text().split():
-            raise Skip(
-                f"needs memory cgroups, but the memory controller is not enabled in {ROOT_V2}/cgroup.subtree_control"
-            )
-    else:
-        found = ROOT_V1, "memory.limit_in_bytes", "memory.oom_control"
-    if not os.access(found[0], os.W_OK):
-        raise Skip(f"needs memory cgroups, but {found[0]} is not writable")
-    return found
-
-
-class Limits:
-    """Creates a cgroup with a memory limit for each worker, and counts the OOM kills."""
-
-    def __init__(self, cluster):
-        self.root, limit, self.account = hierarchy()
-        # Use a random name, because pids repeat across namespaces and a killed run leaves its cgroups behind.
-        run_id = os.urandom(4).hex()
-        self.folders = [self.root / f"perun-drill-{run_id}-{w.id}" for w in cluster.workers]
-        for worker, directory in zip(cluster.workers, self.folders):
-            directory.mkdir()
-            (directory / limit).write_text(str(LIMIT_BYTES))
-            # With cgroup v2, disable swap so that exceeding the limit causes an OOM kill.
-            if (directory / "memory.swap.max").exists():
-                (directory / "memory.swap.max").write_text("0")
-            worker.prefix = ["sh", "-c", f'echo $$ > {directory}/cgroup.procs && exec "$@"', "sh"]
-
-    def killed(self):
-        return sum(
-            int(line.split()[1])
-            for f in self.folders
-            for line in (f / self.account).read_text().split("\n")
-            if line.startswith("oom_kill ")
-        )
-
-    def close(self):
-        for directory in self.folders:
-            wait_until(lambda f=directory: f.rmdir() is None, HANG_S, "the cgroup to be empty")
 
 
 def add_connectors(rig, source, sink):
@@ -265,7 +218,7 @@ def run(drill):
     hierarchy()
     rig = FilterRig(drill, rate=1000, coordinator_flags=FLAGS + RARE_HEARTBEATS, worker_flags=FLAGS)
     limits, sink, source = (
-        Limits(rig.cluster),
+        Limits(rig.cluster, LIMIT_BYTES),
         SilentSink(),
         Broker(rig.cluster.folder, extra="persistence false\n", name="fat-broker"),
     )

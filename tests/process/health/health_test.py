@@ -19,7 +19,7 @@ from tests.harness.load import new_client
 from tests.harness.logs import Record
 from tests.harness.nats import JetStream
 from tests.harness.payloads import sparkplug
-from tests.harness.preload import failing_sync, faulty_sin, rewindable_clock, skipped_time, slow_disk
+from tests.harness.preload import failing_sync, faulty_sin, rewindable_clock, skipped_time, slow_disk, small_machine
 from tests.harness.process import ROOT, Process, free_port, wait_until
 
 TABLE, TEXT = (ROOT / "common/model/conditions.def").read_text(), r'\s+"([^"]*)"'
@@ -523,6 +523,25 @@ def full_state(rule):
     rule.acknowledge("state_changed")
     rule.expect("state_overflow")
     rule.acknowledge("state_overflow")
+
+
+@scenario
+def small_memory(rule):
+    """The rule has its own feed, and its machine has no other limit than its memory."""
+
+    def add_keys(first, count):
+        rule.publish(*[{"k": k, "pad": "x" * 40000} for k in range(first, first + count)])
+
+    meminfo = rule.folder / "meminfo"
+    rule.own_cluster(workers=0)
+    rule.add_worker("w1", small_machine(meminfo, 40))
+    rule.deploy(FROM + ".partition_by(k).window(2).aggregate(pad: last(pad))" + TO)
+    add_keys(0, 140)
+    rule.expect("memory_low", "of its 40 MiB")
+    add_keys(140, 200)
+    rule.expect("memory_hold", "worker w1")
+    small_machine(meminfo, 400)
+    rule.expect_cleared("memory_low", "memory_hold")
 
 
 @scenario

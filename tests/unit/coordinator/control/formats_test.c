@@ -2,6 +2,7 @@
 #include "common/base/mem.h"
 #include "coordinator/control/apply/new_cluster.h"
 #include "coordinator/control/state/formats.h"
+#include "coordinator/control/state/health.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -198,4 +199,26 @@ TEST(deployment_prefers_new_workers_and_rebalancing_stays_within_a_release)
     CHECK(cmd != NULL && cmd->assigned.moves.count == 2);
     command_free(cmd);
     world_free(&w);
+}
+
+TEST(memory_conditions_and_losses_wait_for_format_11)
+{
+    for (uint32_t format = 10; format <= 11; format++) {
+        struct world w;
+        world_init(&w);
+        CHECK(put_member(&w, 1, NEW) == 0 && join(&w, "w1", 1, NEW) == 0 && world_deploy(&w, 1) == 0);
+        world_settle(&w);
+        w.control->raised_format = format;
+        const struct worker *worker = control_worker(w.control, "w1");
+        struct condition_report report = {
+            .pipeline_id = world_instance(&w, "p0")->pipeline_id, .epoch = 1, .seq = 1, .is_active = true};
+        report.type = "memory_low";
+        CHECK_INT(health_report_is_due(w.control, worker, &report, w.wall_ms), format == 11);
+        report.type = "memory_hold";
+        CHECK_INT(health_report_is_due(w.control, worker, &report, w.wall_ms), format == 11);
+        liveness_closed(&w.liveness, "w1", worker->session, 1, WORKER_REASON_LOW_MEMORY, w.now_ms);
+        world_run(&w);
+        CHECK_STR(worker_reason_name(worker->lost_cause), format == 11 ? "low_memory" : "closed");
+        world_free(&w);
+    }
 }

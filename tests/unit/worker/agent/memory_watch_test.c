@@ -63,3 +63,33 @@ TEST(memory_use_of_the_current_process_is_measured)
     struct memory_use use = memory_use_now(&(struct memory_limits){.resident = UINT64_C(1) << 40});
     CHECK(use.limit_bytes == UINT64_C(1) << 40 && use.used_bytes > 100 * 1024);
 }
+
+TEST(the_machine_offers_its_available_memory_and_swap)
+{
+    const char *meminfo = "MemTotal: 1000 kB\nMemFree: 5 kB\nMemAvailable: 300 kB\nSwapTotal: 50 kB\nSwapFree: 20 kB\n";
+    CHECK_INT(machine_memory_of(meminfo, 100 << 10).reachable_bytes, 420 << 10);
+    CHECK_INT(machine_memory_of(meminfo, 900 << 10).reachable_bytes, 1050 << 10);
+    CHECK_INT(machine_memory_of("MemTotal: 1000 kB\n", 100).reachable_bytes, 0);
+    CHECK(machine_memory_now().reachable_bytes > 0);
+}
+
+TEST(the_ceiling_is_the_tightest_limit)
+{
+    struct machine_memory machine = {.resident_bytes = 100, .reachable_bytes = 800, .total_bytes = 1000};
+    CHECK_INT(memory_ceiling_update(&(struct memory_ceiling){0}, (struct memory_use){100, 0}, machine, 0), 800);
+    CHECK_INT(memory_ceiling_update(&(struct memory_ceiling){0}, (struct memory_use){100, 500}, machine, 0), 500);
+    CHECK_INT(memory_ceiling_update(&(struct memory_ceiling){0}, (struct memory_use){400, 900}, machine, 0), 600);
+    machine = (struct machine_memory){.resident_bytes = 100};
+    CHECK_INT(memory_ceiling_update(&(struct memory_ceiling){0}, (struct memory_use){100, 0}, machine, 0), 0);
+}
+
+TEST(memory_that_another_process_takes_briefly_does_not_lower_the_ceiling)
+{
+    struct memory_ceiling ceiling = {0};
+    for (uint64_t s = 0; s < 200; s++) {
+        bool is_taken = (s >= 20 && s < 45) || (s >= 100 && s < 190);
+        struct machine_memory machine = {100, is_taken ? 200 : 800, 1000};
+        CHECK_INT(memory_ceiling_update(&ceiling, (struct memory_use){100, 0}, machine, s * 1000),
+                  s >= 150 && s < 190 ? 200 : 800);
+    }
+}
