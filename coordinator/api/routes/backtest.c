@@ -12,7 +12,7 @@
 #include "coordinator/api/worker_calls/input_history.h"
 
 #define RUN_S_MAX 3600u /* Ends a backtest whose program is too slow for the period. */
-#define SLOT_WAIT_MS 2000u /* Lets a canceled backtest end. */
+#define SLOT_WAIT_MS 2000u /* The disconnect of a canceled backtest can arrive after the next request. */
 #define PROGRESS_INTERVAL_MS 250u
 #define OTHER_MEMORY_BYTES (2 * BACKTEST_WAITING_BYTES) /* For the comparison, the compiler and all buffers. */
 
@@ -32,29 +32,46 @@ struct backtest_request {
     const char *problem; /* Why the sandbox was canceled, or NULL. */
 };
 
-static void backtest_free(void *state)
+static void free_slot(struct backtest_request *b)
 {
-    struct backtest_request *b = state;
-    struct api *api = b->req->api;
-    api->streams_count -= b->req->is_stream;
-    net_timer_stop(&b->timer);
     if (b->history == NULL) return;
     input_history_close(b->history);
-    api->jobs.is_backtesting = false;
+    b->history = NULL;
+    b->req->api->jobs.is_backtesting = false;
     b->req->backend->wake(b->req->backend->self);
 }
 
+static void backtest_free(void *state)
+{
+    struct backtest_request *b = state;
+    b->req->api->streams_count -= b->req->is_stream;
+    net_timer_stop(&b->timer);
+    free_slot(b);
+}
+
+/* On a busy machine, the killed sandbox can take seconds to end because of its low priority. */
 static void cancel(struct backtest_request *b, const char *problem)
 {
     if (b->problem == NULL) b->problem = request_copy(b->req, problem);
     b->req->backend->sandbox_cancel(&b->job);
+    free_slot(b);
+}
+
+static void on_gone(struct request *req)
+{
+    struct backtest_request *b = req->state;
+    if (b->timer == NULL)
+        request_free(req);
+    else
+        cancel(b, "The client has disconnected");
 }
 
 static void on_timer(void *arg)
 {
     struct backtest_request *b = arg;
     struct request *req = b->req;
-    if (req->http == NULL || req->api->is_stopping || req->must_end_stream) {
+    if (req->http == NULL) return;
+    if (req->api->is_stopping || req->must_end_stream) {
         cancel(b, "The coordinator is shutting down or has reloaded its keys. Try again");
     } else if (http_stream_unsent_bytes(req->http) == 0) {
         OWNED(text_builder) event = {0};
@@ -103,10 +120,6 @@ static void on_done(void *arg, struct bytes result)
 static bool start_sandbox(struct backtest_request *b)
 {
     struct request *req = b->req;
-    if (req->http == NULL) {
-        request_free(req);
-        return false;
-    }
     if (!api_stream_begin(req)) return false;
     /* The allocator of each engine caches up to a quarter of its state. */
     b->job = (struct backend_job){.run = run_in_sandbox,
@@ -212,5 +225,10 @@ void api_pipeline_backtest(struct request *req)
     b->backtest.pipeline = request_copy(req, text_builder_cstr(&name));
     b->req = req;
     req->free_state = backtest_free;
+    req->on_gone = on_gone;
+    if (req->http == NULL) { /* The client left while the request was throttled. */
+        request_free(req);
+        return;
+    }
     request_wait(req, clock_monotonic_ms() + SLOT_WAIT_MS, poll_slot);
 }
