@@ -204,6 +204,7 @@ RUNTIME_INTERFACE = {
     "worker/runtime/inspect/preview.h",
     "worker/runtime/inspect/tail.h",
     "worker/runtime/inspect/trace.h",
+    "worker/runtime/state/obsolete.h",
     "worker/runtime/inspect/trace_delivery.h",
     "worker/runtime/report.h",
     "worker/runtime/results.h",

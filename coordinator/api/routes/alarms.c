@@ -7,6 +7,7 @@
 #include "coordinator/api/handler.h"
 #include "coordinator/api/routes/alarms.h"
 #include "coordinator/api/worker_calls/inspect.h"
+#include "coordinator/control/state/copies.h"
 #include "coordinator/control/state/health.h"
 #include "coordinator/control/state/sharing.h"
 
@@ -93,12 +94,12 @@ static void warn(struct request *req, const struct instance *first, uint32_t cou
 }
 
 /* A shared feed keeps waiting unless all of its members are reset. */
-static bool is_abandoned(const struct instance *instance, const char *pipeline)
+static bool is_abandoned(const struct control *control, const struct instance *instance, const char *pipeline)
 {
     const struct instance *owner = instance_host(instance), *other;
     for (uint32_t at = 0; pipeline != NULL && (other = sharing_next_pipeline(owner, &at)) != NULL;)
         if (strcmp(instance_spec(other)->name, pipeline) != 0) return false;
-    return owner->status == INSTANCE_WAITING_FOR_STATE;
+    return copies_reset_ends_wait(control, owner);
 }
 
 void api_warn_of_abandoned_alarms(struct request *req, const struct group *group, const char *pipeline)
@@ -107,7 +108,9 @@ void api_warn_of_abandoned_alarms(struct request *req, const struct group *group
     uint32_t count = 0;
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
-        if (is_abandoned(instance, pipeline) && instance_has_alarms(instance) && count++ == 0) first = instance;
+        if (is_abandoned(backend_control(req->backend), instance, pipeline) && instance_has_alarms(instance) &&
+            count++ == 0)
+            first = instance;
     }
     warn(req, first, count);
 }

@@ -427,11 +427,8 @@ static bool is_selected(const struct instance *instance, const struct command_st
 /* An aborted move or update would continue at an old epoch, and a successor would import state again. */
 static bool can_reset(const struct control *c, const struct instance *instance)
 {
-    /* In format 10, the update of any pipeline of the group counts. */
-    bool is_affected =
-        control_format(c) < 11 || instance->roll != ROLL_NONE || instance_host(instance)->roll != ROLL_NONE;
-    return instance->target.worker == NULL && instance->current.program == NULL &&
-           !(is_affected && instance->group->rollout.state == ROLLOUT_ROLLING) && instance->reshard == RESHARD_NONE;
+    if (control_format(c) < 11 && instance->group->rollout.state == ROLLOUT_ROLLING) return false;
+    return instance->target.worker == NULL && instance->current.program == NULL && instance->reshard == RESHARD_NONE;
 }
 
 /* The next epoch starts from the current copy as usual, so pending outputs and acknowledgements stay exact. */
@@ -442,7 +439,7 @@ static void reset_state(struct change *change, struct instance *instance)
     instance->copies.backup = (struct backup_copy){0};
     program_list_free(&instance->quarantine.programs);
     history_add_instance(change, HISTORY_STATE_RESET, instance, "");
-    if (instance->status == INSTANCE_WAITING_FOR_STATE)
+    if (copies_reset_ends_wait(change->c, instance))
         copies_end_wait(change, instance);
     else
         instance_reassign(change, instance, NULL);
@@ -470,7 +467,10 @@ int apply_state_reset(struct change *change, const struct command_state_reset *c
         struct instance *carrier = group->carriers.items[i];
         if (!selects_all(carrier, cmd)) continue;
         carrier->copies.backup = (struct backup_copy){0};
-        if (carrier->status == INSTANCE_WAITING_FOR_STATE) copies_end_wait(change, carrier);
+        if (copies_reset_ends_wait(change->c, carrier)) copies_end_wait(change, carrier);
     }
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        if (is_selected(group->instances.items[i], cmd))
+            quarantine_on_state_discarded(change, group->instances.items[i]);
     return 0;
 }

@@ -11,6 +11,7 @@ static bool must_remove_alarms(const struct instance *instance)
 static void start(struct change *change, struct instance *instance, enum deletion phase)
 {
     instance->deletion = phase;
+    if (phase == DELETION_STARTED) quarantine_on_state_discarded(change, instance);
     instance_notify_workers(change, instance);
 }
 

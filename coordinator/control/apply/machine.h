@@ -259,6 +259,8 @@ void quarantine_record_oom(struct change *change, struct worker *worker);
 void quarantine_record_crash(struct change *change, const struct command_report *report);
 /* Resumes a paused instance once the program or the state that crashed has been replaced on its worker. */
 void quarantine_end_if_replaced(struct change *change, struct instance *instance);
+/* Call when a pipeline is reset or deleted. Gives its feed a new start, because that may have freed enough memory. */
+void quarantine_on_state_discarded(struct change *change, struct instance *instance);
 
 /* ---- rollout.c ---- */
 /* Pins the current program of each instance that the new spec changes. Call before replacing the group's spec. */

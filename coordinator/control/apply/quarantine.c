@@ -15,10 +15,11 @@
  *   time, so the next crash identifies the cause.
  * - Quarantining an instance resets the counts of all others.
  *
- * Other worker losses are ignored. An instance leaves quarantine when an operator releases it or its program
- * changes. */
+ * Other worker losses are ignored. An instance leaves quarantine when an operator releases it, when its program
+ * changes, or when one of its pipelines is reset or deleted. */
 #include "common/base/mem.h"
 #include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/formats.h"
 
 struct verdict {
     struct instance *only; /* The last instance found that reached QUARANTINE_OOM_COUNT. */
@@ -150,6 +151,26 @@ void quarantine_end_if_replaced(struct change *change, struct instance *instance
         resume_engine(change, instance);
 }
 
+static void restart(struct change *change, struct instance *instance)
+{
+    quarantine_reset(change, instance);
+    mem_replace(&instance->logged_error, NULL);
+    instance->failures = 0;
+    instance->retry_at_ms = 0;
+    instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
+    history_add_instance(change, HISTORY_PLACEMENT_RELEASED, instance, "");
+}
+
+/* In format 10, the feed stays in quarantine until an operator releases it. */
+void quarantine_on_state_discarded(struct change *change, struct instance *instance)
+{
+    struct instance *host = instance_is_member(instance) ? instance->sharing.carrier : instance;
+    if (control_format(change->c) < 11) return;
+    instance_set_oom_count(change, host, 0);
+    if (host->status == INSTANCE_QUARANTINED) restart(change, host);
+    instance_notify_workers(change, host);
+}
+
 int apply_placement_released(struct change *change, const struct command_placement_released *cmd)
 {
     struct instance *instance = control_instance(change->c, cmd->pipeline_id);
@@ -164,11 +185,6 @@ int apply_placement_released(struct change *change, const struct command_placeme
         return 0;
     }
     if (instance->status != INSTANCE_QUARANTINED) return ERR_STALE;
-    quarantine_reset(change, instance);
-    mem_replace(&instance->logged_error, NULL);
-    instance->failures = 0;
-    instance->retry_at_ms = 0;
-    instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
-    history_add_instance(change, HISTORY_PLACEMENT_RELEASED, instance, "");
+    restart(change, instance);
     return 0;
 }

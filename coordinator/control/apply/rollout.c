@@ -98,6 +98,7 @@ static void remove_leaving(struct change *change, struct group *group)
              is_replica = map_get_cstr(&at, instance_spec(instance)->name) != NULL;
         bool is_unused = !is_replica || (is_leaving && instance_awaits_predecessors(instance, UINT64_MAX));
         if (is_unused && !deletion_start(change, instance)) {
+            if (instance_is_member(instance)) quarantine_on_state_discarded(change, instance);
             instance_remove(change, instance, "no longer part of its group");
             continue;
         }

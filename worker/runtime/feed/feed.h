@@ -57,7 +57,7 @@ void runner_edit(struct runner *next);
 void runner_promote(struct runner *next);
 /* Like runner_open, for a member. It continues from the state that the feed has for its pipeline id, if any. */
 void runner_open_member(struct runner *next);
-/* Replaces runner_handoff.members of an open carrier. */
-void runner_set_members(struct runner *carrier, struct text ids);
+/* Replaces runner_handoff.members of an open carrier, and applies run_assignment.cleared to its closed members. */
+void runner_set_members(struct runner *carrier, struct text ids, struct text cleared);
 /* Call on the control loop for REPORT_REPLACED, before the runner is freed or its successor is edited. */
 void runner_disown_channels(struct runner *replaced);

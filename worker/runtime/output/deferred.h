@@ -31,4 +31,5 @@ void deferred_forget(struct member *member, const struct runner *keep);
 bool deferred_regained_capacity(struct deferred_queue *queue); /* True once after the queue was full. */
 /* Drops the actions of the previous runner, and defers all unsent outputs until the records so far are committed. */
 void deferred_continue(struct runner *runner);
+void runner_forget_deferred(const struct runner *runner); /* For a member that has closed. Its outputs stay queued. */
 void deferred_close(struct runner *runner);
