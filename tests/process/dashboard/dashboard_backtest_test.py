@@ -1,5 +1,6 @@
 """Tests `perun diff --since` and the editor's backtest on the history of a real cluster, against a model in Python."""
 import contextlib
+import http.client
 import json
 import os
 import pathlib
@@ -7,6 +8,7 @@ import pty
 import random
 import signal
 import subprocess
+import time
 from collections import Counter, defaultdict
 from datetime import datetime
 
@@ -200,6 +202,27 @@ def test_a_looping_or_crashing_rule_ends_only_its_backtest(site, tmp_path, end, 
         pass
     wait_until(lambda: not backtest_pids(site), 30, "the sandbox to end with its client")
     assert report_of(site, tmp_path, RULE.format(**NEW))["differs"] and site.are_running()
+
+
+def test_a_backtest_that_is_canceled_before_its_history_arrives_frees_its_slot(site):
+    def start():
+        connection = http.client.HTTPConnection(site.peer_urls[0].removeprefix("http://"), timeout=3)
+        body = json.dumps({"source": RULE.format(**NEW), "since": "1h"})
+        headers = {"x-api-key": "work", "content-type": "application/json"}
+        connection.request("POST", "/api/v1/cluster/pipelines/plant/ovens/backtest", body, headers)
+        return contextlib.closing(connection)
+
+    site.workers[0].process.freeze()
+    try:
+        with start():
+            time.sleep(0.3)
+        with start() as second, pytest.raises(TimeoutError):  # It waits for the worker, and is not refused.
+            second.getresponse()
+    finally:
+        site.workers[0].process.thaw()
+    with start() as third:
+        third.sock.settimeout(60)
+        assert b"event: report" in third.getresponse().read()
 
 
 def test_the_editor_shows_progress_and_the_report(site, tmp_path):

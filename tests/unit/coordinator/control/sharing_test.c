@@ -417,6 +417,78 @@ TEST(a_member_has_the_conditions_of_its_feed)
     world_free(&w);
 }
 
+/* ---- Deletions and resets ---- */
+
+static int reset(struct world *w, const char *pipeline)
+{
+    struct command *cmd = world_command(w, COMMAND_STATE_RESET);
+    cmd->state_reset.id = command_text(cmd, text_of(group_of(w)->id));
+    if (pipeline != NULL) cmd->state_reset.pipeline = command_text(cmd, text_of(pipeline));
+    return world_apply(w, cmd);
+}
+
+static void run_out_of_memory(struct world *w, const char *member)
+{
+    const struct worker *worker = instance_next(carrier_of(w, member))->worker;
+    liveness_closed(&w->liveness, worker->id, worker->session, 1, WORKER_REASON_OUT_OF_MEMORY, w->now_ms);
+    converge(w);
+}
+
+TEST(a_deletion_ends_the_quarantine_of_a_feed_from_format_11_on)
+{
+    for (uint32_t format = 10; format <= 11; format++) {
+        struct world w;
+        setup(&w, "a=t b=t c=t");
+        w.control->raised_format = format == 10 ? 0 : format;
+        for (uint32_t i = 0; i < QUARANTINE_OOM_COUNT; i++) run_out_of_memory(&w, "a");
+        CHECK_INT(carrier_of(&w, "a")->status, INSTANCE_QUARANTINED);
+        CHECK_INT(put(&w, "a=t b=t"), 0);
+        CHECK_INT(instance_is_quarantined(carrier_of(&w, "a")), format == 10);
+        world_free(&w);
+    }
+}
+
+TEST(a_deletion_or_reset_clears_the_count_of_crashes)
+{
+    for (int is_reset = 0; is_reset <= 1; is_reset++) {
+        struct world w;
+        setup(&w, "a=t b=t c=t");
+        w.control->raised_format = 11;
+        run_out_of_memory(&w, "a");
+        CHECK_INT(carrier_of(&w, "a")->oom_count, 1);
+        CHECK_INT(is_reset ? reset(&w, "c") : put(&w, "a=t b=t"), 0);
+        CHECK_INT(carrier_of(&w, "a")->oom_count, 0);
+        world_free(&w);
+    }
+}
+
+TEST(a_reset_ends_a_wait_for_state_only_if_another_worker_can_start)
+{
+    struct world w;
+    setup(&w, "a=t b=t");
+    w.control->raised_format = 11;
+    CHECK_INT(world_lose(&w, "w2") + world_lose(&w, "w1"), 0);
+    (void)world_run(&w);
+    CHECK_INT(reset(&w, NULL), 0);
+    CHECK(carrier_of(&w, "a")->status == INSTANCE_WAITING_FOR_STATE && carrier_of(&w, "a")->states_lost == 0);
+    CHECK_INT(world_join(&w, "w3", 1) + reset(&w, NULL), 0);
+    CHECK_INT(carrier_of(&w, "a")->states_lost, 1);
+    world_free(&w);
+}
+
+TEST(a_member_can_be_reset_during_its_update)
+{
+    struct world w;
+    setup(&w, "a=t b=t");
+    CHECK_INT(put(&w, "a=t,v2 b=t,v2"), 0);
+    CHECK_INT(reset(&w, NULL), ERR_BUSY);
+    w.control->raised_format = 11;
+    CHECK_INT(reset(&w, NULL), 0);
+    converge(&w);
+    CHECK(group_status(group_of(&w)) == GROUP_RUNNING && group_of(&w)->rollout.state == ROLLOUT_DONE);
+    world_free(&w);
+}
+
 /* ---- Random histories ---- */
 
 static const char *const worker_ids[] = {"w1", "w2", "w3"};
@@ -445,7 +517,8 @@ static void observe_assignment(void *arg, const struct instance *instance, uint6
     o->violations += *(uint64_t *)map_get_cstr(&o->epochs, key) != hash;
 }
 
-/* Checks that an epoch has one worker and one program, that workers are notified, and that members follow. */
+/* Checks that an epoch has one worker and one program, that workers are notified, that members follow, and that no
+ * epoch runs on after a reset. */
 static void observe(struct observer *o)
 {
     for (uint32_t i = 0; i < ARRAY_COUNT(worker_ids); i++) {
@@ -458,6 +531,7 @@ static void observe(struct observer *o)
     }
     MAP_EACH (entry, &o->w->control->instances) {
         const struct instance *instance = entry->value;
+        if (instance_is_running(instance)) o->violations += instance->current.epoch < instance->cleared_before;
         if (instance_is_member(instance) && instance->current.worker != NULL)
             o->violations += instance_desired_epoch(instance->sharing.carrier, instance->current.worker) == 0;
     }
@@ -501,6 +575,7 @@ static void random_step(struct world *w, struct rng *r)
     if (choice == 6 && instance_next(instance)->worker != NULL)
         report(w, instance, instance_next(instance), rng_below(r, 2) == 0 ? RUN_FAILED : RUN_STOPPED);
     if (choice == 7) world_advance(w, rng_below(r, 20000));
+    if (choice == 8 && w->control->raised_format != 0) (void)!reset(w, rng_below(r, 2) == 0 ? "d" : NULL);
     if (choice >= 8 && choice < 12) (void)world_run(w);
     if (choice >= 12 && choice < 17) respond(w, instance);
     if (choice >= 17) respond_all(w);
@@ -539,6 +614,7 @@ TEST(shared_feeds_survive_random_histories_and_a_restore)
         struct observer o = {.w = &w};
         rng_init(&r, seed);
         setup(&w, seed % 2 == 0 ? "d=t/1" : "a=t/1 d=t/1");
+        if (seed % 3 != 0) w.control->raised_format = 11;
         for (uint32_t step = 0; step < 100; step++) {
             random_step(&w, &r);
             observe(&o);
