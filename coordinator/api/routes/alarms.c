@@ -8,6 +8,7 @@
 #include "coordinator/api/routes/alarms.h"
 #include "coordinator/api/worker_calls/inspect.h"
 #include "coordinator/control/state/copies.h"
+#include "coordinator/control/state/formats.h"
 #include "coordinator/control/state/health.h"
 #include "coordinator/control/state/sharing.h"
 
@@ -99,7 +100,7 @@ static bool is_abandoned(const struct control *control, const struct instance *i
     const struct instance *owner = instance_host(instance), *other;
     for (uint32_t at = 0; pipeline != NULL && (other = sharing_next_pipeline(owner, &at)) != NULL;)
         if (strcmp(instance_spec(other)->name, pipeline) != 0) return false;
-    return copies_reset_ends_wait(control, owner);
+    return copies_reset_ends_wait(control, owner, control_format(control));
 }
 
 void api_warn_of_abandoned_alarms(struct request *req, const struct group *group, const char *pipeline)

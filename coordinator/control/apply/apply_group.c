@@ -439,7 +439,7 @@ static void reset_state(struct change *change, struct instance *instance)
     instance->copies.backup = (struct backup_copy){0};
     program_list_free(&instance->quarantine.programs);
     history_add_instance(change, HISTORY_STATE_RESET, instance, "");
-    if (copies_reset_ends_wait(change->c, instance))
+    if (copies_reset_ends_wait(change->c, instance, control_format(change->c)))
         copies_end_wait(change, instance);
     else
         instance_reassign(change, instance, NULL);
@@ -467,7 +467,7 @@ int apply_state_reset(struct change *change, const struct command_state_reset *c
         struct instance *carrier = group->carriers.items[i];
         if (!selects_all(carrier, cmd)) continue;
         carrier->copies.backup = (struct backup_copy){0};
-        if (copies_reset_ends_wait(change->c, carrier)) copies_end_wait(change, carrier);
+        if (copies_reset_ends_wait(change->c, carrier, control_format(change->c))) copies_end_wait(change, carrier);
     }
     for (uint32_t i = 0; i < group->instances.count; i++)
         if (is_selected(group->instances.items[i], cmd))
