@@ -456,7 +456,7 @@ coordinator:
     tag: pipeline-groups
     description: >-
       [Discards the operator state](../../how-to/pause-and-reset.md#reset-the-state). The response has a `warning` if a
-      pipeline cannot remove its alarms because it is waiting for its state.
+      pipeline cannot remove its alarms because the reset has ended its wait for state.
     responses: {200: Group}
     errors: [group_not_found, pipeline_not_found, group_busy]
   group_inject:

@@ -428,7 +428,9 @@ static bool is_selected(const struct instance *instance, const struct command_st
 static bool can_reset(const struct control *c, const struct instance *instance)
 {
     if (control_format(c) < 11 && instance->group->rollout.state == ROLLOUT_ROLLING) return false;
-    return instance->target.worker == NULL && instance->current.program == NULL && instance->reshard == RESHARD_NONE;
+    bool is_in_place = instance->target.worker == NULL && instance->current.program == NULL;
+    bool is_failing_over = control_format(c) >= 11 && instance->handover == HANDOVER_GONE;
+    return (is_in_place || is_failing_over) && instance->reshard == RESHARD_NONE;
 }
 
 /* The next epoch starts from the current copy as usual, so pending outputs and acknowledgements stay exact. */

@@ -7,7 +7,7 @@ import pytest
 from tests.harness import stateful
 from tests.harness.alarms import publish, set_levels, wait_total
 from tests.harness.cli import perun
-from tests.harness.cluster import Cluster
+from tests.harness.cluster import Cluster, Worker
 from tests.harness.process import wait_until
 from tests.harness.site import Site
 from tests.harness.webhook import Webhook
@@ -289,9 +289,31 @@ def test_resetting_a_pipeline_that_waits_for_its_state_warns(new_site, is_shared
     site.raise_all("A")
     site.cluster.workers[0].kill()
     wait_until(lambda: stateful.placement_of(site.cluster)[1] == "WaitingForState", 30, "the loss of the worker")
+    assert "warning" not in site.api.post("pipeline-groups/g/reset-state?wait=0", {}).json  # No worker could start.
+    site.cluster.workers.append(Worker(site.cluster, "w2", site.cluster.coordinators[0], []).start())
+    site.cluster.wait_status(site.cluster.workers[1], "ready")
+    wait_until(lambda: stateful.placement_of(site.cluster)[1] == "WaitingForState", 30, "the wait to continue")
     assert "warning" not in site.api.post("pipeline-groups/g/reset-state?wait=0&pipeline=other", {}).json
     result = perun(site.cluster, "reset-state", "g", "--yes", "--wait", "0")
     assert result.stderr.startswith("warning: Pipeline 'p' may be unable to deliver"), result
+
+
+@both_feeds
+def test_a_reset_during_a_takeover_removes_the_alarms(new_site, is_shared):
+    site = new_site(is_shared)
+    site.run(alarm("A"))
+    site.raise_all("A")
+    site.cluster.wait_standbys("g")
+    before = site.placement("p")
+    standby = site.cluster.worker(before["standby"]["worker_id"])
+    standby.process.freeze()
+    site.cluster.worker(before["worker_id"]).kill()
+    wait_until(lambda: site.placement("p")["status"] != "Running", what="the takeover to start")
+    site.api.post("pipeline-groups/g/reset-state?wait=0&pipeline=p", {}).require_success()
+    standby.process.thaw()
+    site.expect_all("A", "removed")
+    site.raise_all("A")
+    assert site.cluster.events_of("state_lost") == []
 
 
 def test_a_restore_replaces_only_the_alarms_whose_labels_differ(new_site):

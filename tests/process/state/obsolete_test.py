@@ -164,7 +164,7 @@ def test_memory_is_freed_while_a_reset_rule_cannot_be_built_or_a_deleted_rule_ca
     plant.expect_received("deleted", ["raised", 1, 2, 3])
     plant.cluster.wait_running()
     plant.web_status = 503
-    wait_until(lambda: plant.api.delete("pipeline-groups/g?wait=0").require_success())
+    wait_until(lambda: plant.api.delete("pipeline-groups/g?wait=0").status == 202, what="the deletion to start")
     wait_until(lambda: plant.memory() < before - 56 * MIB, what="the memory of the deleted rule")
     plant.expect_received("deleted", ["raised", 1, 2, 3, "removed"])
     wait_until(lambda: plant.api.get("pipeline-groups/g").status == 404, what="the deletion")
