@@ -778,7 +778,8 @@ coordinator:
     tag: pipeline-groups
     description: >-
       [Discards the outputs](../../how-to/sink-outages.md#discard-a-backlog) that all replicas have queued for a
-      connector. With `oldest`, such as `100MiB`, each replica discards only that much.
+      connector. With `oldest`, such as `100MiB`, each replica discards only that much. The connector `@inputs`
+      selects the waiting inputs.
     request: {properties: {connector: string, oldest: string}, optional: [oldest]}
     responses: {200: DiscardedQueue}
     errors: [group_not_found, pipeline_not_found, connector_not_found, routing_failed]

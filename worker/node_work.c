@@ -150,10 +150,10 @@ static void add_pipeline_metrics(void *arg, const struct host_view *view)
     };
 }
 
-static void on_memory_limit(void *self, uint64_t limit_bytes)
+static uint64_t on_memory_limit(void *self, uint64_t limit_bytes)
 {
     const struct worker_node *node = self;
-    host_set_memory_limit(node->host, limit_bytes);
+    return host_set_memory_limit(node->host, limit_bytes);
 }
 
 static void on_fill_heartbeat(void *self, struct arena *arena, struct wire_heartbeat *heartbeat)

@@ -3,6 +3,7 @@
 
 #include "cli/client/client.h"
 #include "cli/client/confirm.h"
+#include "common/model/state_budget.h"
 
 #define POLL_MS 100u
 
@@ -14,7 +15,7 @@ struct reset_options {
 static const struct option reset_rows[] = {OPTION_ROW(
     struct reset_options, is_confirmed, "yes|y" OPTION_DESTRUCTIVE, BOOL, "false",
     "do not ask for confirmation") OPTION_ROW(struct reset_options, oldest, "oldest", TEXT, NULL,
-                                              "discard only this much of the oldest outputs, such as 100MiB")};
+                                              "discard only this much of the oldest records, such as 100MiB")};
 
 struct operation {
     const char *route;
@@ -160,10 +161,14 @@ static int discard_queue(struct client *client, char *const *arguments)
     OWNED(text_builder) path = {0}, body = {0};
     OWNED(client_response) response = {0};
     const struct reset_options *options = container_of(client->options, struct reset_options, client);
+    bool is_inputs = strcmp(connector, DISCARD_INPUTS) == 0;
     if (!options->is_confirmed) {
-        fprintf(stderr, "perun: group %s: this discards %s%sthe outputs that %s has queued for %s\n", group,
-                options->oldest == NULL ? "" : options->oldest, options->oldest == NULL ? "" : " of ", pipeline,
-                connector);
+        fprintf(stderr, "perun: group %s: this discards ", group);
+        if (options->oldest != NULL) fprintf(stderr, "%s of ", options->oldest);
+        if (is_inputs)
+            fprintf(stderr, "the inputs that wait for %s\n", pipeline);
+        else
+            fprintf(stderr, "the outputs that %s has queued for %s\n", pipeline, connector);
         if (!confirm_on_terminal()) {
             fprintf(stderr, "perun: group %s was not changed; pass --yes to accept the loss\n", group);
             return EXIT_FAILED;
@@ -187,8 +192,12 @@ static int discard_queue(struct client *client, char *const *arguments)
         client_print_body(&response);
         return EXIT_OK;
     }
-    printf("connector %s: %" PRIu64 " outputs discarded\n", connector, json_u64_or(response.json, "discarded", 0));
-    if (options->oldest != NULL)
+    uint64_t discarded = json_u64_or(response.json, "discarded", 0);
+    if (is_inputs)
+        printf("pipeline %s: %" PRIu64 " inputs discarded\n", pipeline, discarded);
+    else
+        printf("connector %s: %" PRIu64 " outputs discarded\n", connector, discarded);
+    if (options->oldest != NULL || is_inputs)
         printf("  %" PRIu64 " remain\n", remaining);
     else if (remaining > 0)
         printf("  %" PRIu64 " are being sent; remove the sink from the program to discard them too\n", remaining);

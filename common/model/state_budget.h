@@ -6,6 +6,7 @@
 
 #define STATE_BUDGET_SYNTAX "must be a size from 1KiB to 2GiB, such as 512MiB"
 #define BUFFER_SIZE_SYNTAX "must be a size from 1MiB to 64GiB, such as 4GiB"
+#define DISCARD_INPUTS "@inputs" /* In place of a connector, selects the inputs that wait for a pipeline. */
 #define DISCARD_SIZE_SYNTAX "must be a size from 1KiB to 64GiB, such as 100MiB"
 
 /* Returns the size in bytes, or 0 if it is not a whole number of KiB, MiB or GiB up to `max_bytes`. */

@@ -58,7 +58,7 @@ void host_release_copy(struct host *host, const struct run_copy *released)
                        (struct history_limits){.age_ms = released->history_ms, .bytes = released->history_bytes});
 }
 
-void host_set_memory_limit(struct host *host, uint64_t limit_bytes)
+uint64_t host_set_memory_limit(struct host *host, uint64_t limit_bytes)
 {
     uint64_t reserved_bytes = 0;
     MAP_EACH (entry, &host->copies.copies) {
@@ -71,6 +71,7 @@ void host_set_memory_limit(struct host *host, uint64_t limit_bytes)
             reserved_bytes += copy->journal_bytes * NEED_PER_JOURNAL_BYTE;
     }
     runners_set_memory(limit_bytes, reserved_bytes);
+    return reserved_bytes;
 }
 
 void host_each_aside(struct host *host, void (*fn)(void *arg, const char *path), void *arg)

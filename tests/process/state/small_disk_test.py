@@ -54,10 +54,10 @@ class Site:
         self.hook.accepted.clear()
         return 200 if self.is_up else 503
 
-    def deploy(self, *names, **fields):
+    def deploy(self, *names, worker="w1", **fields):
         port = self.cluster.broker.port
         for name in names:
-            self.cluster.deploy(name, {"p": {"source": archive(name), "worker_affinity": "w1", **fields}})
+            self.cluster.deploy(name, {"p": {"source": archive(name), "worker_affinity": worker, **fields}})
             self.results[name] = self.stack.enter_context(
                 contextlib.closing(Sink(port, [f"out/{name}"], client_id=f"sink-{name}"))
             )
@@ -143,6 +143,30 @@ def test_standby_with_a_smaller_disk_is_reported_and_costs_no_backlog(site):
     assert site.drain("big") == [] and site.disks[1].least_free_mib >= 64
 
 
+def test_idle_standby_gives_its_space_to_the_backlog_of_a_primary(site):
+    site = site(700, 480)
+    site.deploy("idle")
+    site.queue(170, "idle")
+    site.deploy("own", worker="w2")
+    site.queue(180, "own")
+    site.cluster.workers[1].process.wait_line("cannot hold the backlog", 60)
+    assert site.drain("own") == []
+
+
+def test_backup_of_a_full_backlog_leaves_the_reserve(site, tmp_path):
+    site = site(400)
+    site.deploy("a")
+    site.queue(130, "a")
+    assert perun(site.cluster, "backup", "save", str(tmp_path / "backup")).returncode == 0
+    site.queue(300, "a")
+    assert site.disk.least_free_mib >= 64 and is_oldest_run(site.drain("a"))
+
+
+def run_printed_command(site):
+    command = re.search(r"run: perun (discard-queue .*?--yes)", " ".join(perun(site.cluster, "doctor").stdout.split()))
+    assert perun(site.cluster, *shlex.split(command[1])).returncode == 0
+
+
 def stall(site, name):
     """Restarts the worker on a full disk, so that its journal cannot be replaced. Returns the advice."""
     site.cluster.workers[0].process.terminate()
@@ -156,11 +180,43 @@ def test_printed_command_heals_a_journal_that_is_stalled_by_a_full_disk(site):
     site.deploy("a", state={"disk": "sync"})
     site.queue(80, "a")
     assert re.match(r"free \d+ MiB", stall(site, "a")) and "outputs_lost" not in site.conditions("a")
-    command = re.search(r"run: perun (discard-queue .*?--yes)", " ".join(perun(site.cluster, "doctor").stdout.split()))
-    assert perun(site.cluster, *shlex.split(command[1])).returncode == 0
+    run_printed_command(site)
     site.queue(1, "a")
     lost = site.drain("a")
     assert is_oldest_run(lost) and len(lost) < 35 * PER_MIB and "state_lost" not in site.conditions("a")
+
+
+def test_printed_command_heals_a_disk_that_is_full_of_waiting_inputs(site):
+    site = site(400)
+    site.deploy("a", state={"disk": "sync"})
+    assert perun(site.cluster, "pause", "a").returncode == 0
+    for seq in range(600):
+        event = {"event_type": "SensorReading", "seq": seq, "blob": "x" * 100000}
+        site.sources["a"].client.publish("in/a", json.dumps(event), qos=1)
+
+    def count_waiting():
+        return sum(each["records"] for each in site.cluster.api().get("pipelines/a/p").json.get("backlogs", []))
+
+    wait_until(lambda: count_waiting() == 600, 60, "the inputs to be queued", every=0.2)
+    stall(site, "a")
+    run_printed_command(site)
+    wait_until(lambda: "journal_failed" not in site.conditions("a"), 60, "a new journal", every=0.2)
+    lost = wait_until(lambda: site.conditions("a").get("inputs_lost"), what="the count")["count"]
+    assert perun(site.cluster, "resume", "a").returncode == 0
+    assert site.results["a"].wait_distinct(600 - lost)
+    assert 0 < lost < 400 and sorted(site.results["a"].arrivals_on("out/a")) == list(range(lost, 600))
+
+
+def test_deleting_one_rule_of_a_stalled_feed_frees_its_backlog(site):
+    site = site(400)
+    site.deploy("a", state={"disk": "sync"})
+    rule = {"source": archive("a"), "worker_affinity": "w1", "state": {"disk": "sync"}}
+    assert site.cluster.api().put("pipelines/a/q", rule).json["status"] == "running"
+    site.queue(30, "a")
+    stall(site, "a")
+    assert perun(site.cluster, "delete", "pipeline", "a/q", "--discard-backlog", "--yes").returncode == 0
+    site.queue(1, "a")
+    assert site.drain("a") == []
 
 
 def test_delivery_frees_a_full_disk(site):

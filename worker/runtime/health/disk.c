@@ -5,6 +5,7 @@
 #include <inttypes.h>
 
 #include "common/base/shell.h"
+#include "common/model/state_budget.h"
 #include "worker/buffer/state_dir.h"
 #include "worker/replication/journal.h"
 #include "worker/runtime/feed/feed_data.h"
@@ -14,32 +15,43 @@
 #define MIB (UINT64_C(1) << 20)
 #define STEP_MIB 16u /* The margin of a needed size. It is also rounded to this, so that the text rarely changes. */
 
-/* Appends the command that frees `mib` from the largest output queue. Returns false if that is too small. */
+struct backlog_choice {
+    const struct runner *runner;
+    const char *connector;
+    uint64_t bytes;
+};
+
+static void choose_larger(struct backlog_choice *choice, const struct runner *runner, const char *connector,
+                          const struct queue *queue)
+{
+    uint64_t bytes = queue_bytes(queue);
+    if (bytes > choice->bytes) *choice = (struct backlog_choice){runner, connector, bytes};
+}
+
+/* Appends the command that frees `mib` from the largest queue. Returns false if that is too small. */
 static bool append_command(struct text_builder *out, const struct feed *feed, uint64_t mib)
 {
-    const struct runner *owner = NULL, *named = NULL;
-    const struct output_queue *largest = NULL;
-    uint64_t largest_bytes = 0;
+    struct backlog_choice choice = {0};
+    const struct runner *named = NULL;
     EACH_MEMBER (member, feed) {
         const struct runner *runner = member->runner;
         if (runner == NULL) continue;
         if (!runner->is_carrier) named = runner;
+        if (!runner->is_carrier && member->cursor.is_behind && member->cursor.index == 0)
+            choose_larger(&choice, runner, DISCARD_INPUTS, &feed->input_queue.records);
         for (uint32_t i = 0; i < runner->data->queues.count; i++) {
-            uint64_t bytes = queue_bytes(&runner->data->queues.items[i].records);
-            if (bytes <= largest_bytes) continue;
-            owner = runner;
-            largest = &runner->data->queues.items[i];
-            largest_bytes = bytes;
+            const struct output_queue *queue = &runner->data->queues.items[i];
+            choose_larger(&choice, runner, queue->connector, &queue->records);
         }
     }
-    if (largest == NULL || named == NULL || largest_bytes + STEP_MIB * MIB < mib * MIB || largest_bytes < MIB)
+    if (named == NULL || choice.runner == NULL || choice.bytes < MIB || choice.bytes / MIB + STEP_MIB < mib)
         return false;
     OWNED(text_builder) subject = {0};
-    if (!owner->is_carrier) named = owner; /* All members show the queues of their carrier. */
+    if (!choice.runner->is_carrier) named = choice.runner; /* All members show the queues of their carrier. */
     text_append_format(&subject, "%s/%.*s", named->group, (int)strcspn(named->name, "#"), named->name);
-    text_append_cstr(out, ", or to discard the oldest queued outputs, run: perun discard-queue ");
+    text_append_cstr(out, ", or to discard the oldest part of the backlog, run: perun discard-queue ");
     shell_append_word(out, subject.data);
-    text_append_format(out, " %s --oldest %" PRIu64 "MiB --yes", largest->connector, mib);
+    text_append_format(out, " %s --oldest %" PRIu64 "MiB --yes", choice.connector, mib);
     return true;
 }
 
