@@ -6,6 +6,8 @@
 #include "common/base/mem.h"
 #include "common/engine/time/ordering.h"
 
+#define EXPIRY_HORIZON_MS 3600000 /* See pipeline_footprint.expiring_bytes. */
+
 struct stats_entry {
     uint32_t stream;
     struct stage *stage; /* NULL if this entry covers all sources, or all merge conditions, of the stream. */
@@ -126,16 +128,18 @@ uint64_t pipeline_memory_bytes(const struct pipeline *p)
 
 struct pipeline_footprint pipeline_footprint(const struct pipeline *p)
 {
-    uint64_t keys = 0, timers = 0, other_bytes = pipeline_runtime_bytes(p);
-    struct pipeline_footprint sum = {p->budget.used_bytes, other_bytes, other_bytes, false};
+    uint64_t other_bytes = pipeline_runtime_bytes(p);
+    struct pipeline_footprint sum = {p->budget.used_bytes, other_bytes, other_bytes, 0};
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
         const struct store *store = &p->stages.stateful[i]->store;
         sum.state_bytes += store_resident_bytes(store);
         sum.snapshot_bytes += store_snapshot_bytes(store);
-        keys += store->count;
-        timers += store->timers_count;
+        int64_t now_ms = p->stages.stateful[i]->now_ms;
+        if (store->timers_count > store->count / 2 &&
+            (now_ms > INT64_MAX - EXPIRY_HORIZON_MS || store_may_be_due(store, now_ms + EXPIRY_HORIZON_MS)))
+            sum.expiring_bytes += store->pool.logical_bytes;
     }
-    sum.is_expiring = timers * 2 > keys;
+    if (sum.expiring_bytes > sum.charged_bytes) sum.expiring_bytes = sum.charged_bytes;
     return sum;
 }
 

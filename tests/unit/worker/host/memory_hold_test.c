@@ -9,7 +9,8 @@ struct scene {
     struct memory_totals others; /* Without the observed pipeline. */
     struct pipeline_footprint own;
     uint64_t snapshot_percent;
-    bool is_behind;
+    bool is_behind, is_expiring;
+    uint64_t lasting_mib; /* The part of an expiring state that has no timers. */
     struct memory_hold hold;
 };
 
@@ -26,6 +27,7 @@ static bool resize(struct scene *s, uint64_t mib)
 {
     s->own.charged_bytes = s->own.state_bytes = mib * MIB;
     s->own.snapshot_bytes = mib * MIB / 100 * s->snapshot_percent;
+    s->own.expiring_bytes = s->is_expiring ? (mib - s->lasting_mib) * MIB : 0;
     s->hold = memory_hold_next(s->hold, totals_of(s), s->own, s->is_behind);
     return s->hold.is_held;
 }
@@ -47,8 +49,18 @@ TEST(a_growing_state_is_held_by_the_need_of_its_restart)
 
 TEST(a_state_with_timers_runs_on_to_three_quarters)
 {
-    CHECK_INT(grow(&(struct scene){.others.limit_bytes = 1000 * MIB, .snapshot_percent = 90, .own.is_expiring = true}),
+    CHECK_INT(grow(&(struct scene){.others.limit_bytes = 1000 * MIB, .snapshot_percent = 90, .is_expiring = true}),
               738);
+}
+
+TEST(a_window_beside_a_steady_operator_is_not_held_for_the_state_of_others)
+{
+    struct scene s = {.others = {.limit_bytes = 1000 * MIB, .state_bytes = 500 * MIB, .snapshot_bytes = 500 * MIB},
+                      .is_expiring = true,
+                      .lasting_mib = 10};
+    for (uint64_t i = 0; i < 100; i++) CHECK(!resize(&s, 10 + i % 20));
+    s.lasting_mib = 11;
+    CHECK(resize(&s, 11));
 }
 
 TEST(states_that_are_not_loaded_yet_keep_their_memory)
