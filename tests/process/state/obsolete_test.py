@@ -1,6 +1,7 @@
 """A deletion or a reset frees the memory of a rule, even if the worker can no longer start with that state."""
 import pathlib
 import re
+import time
 
 import pytest
 
@@ -147,6 +148,24 @@ def test_a_reset_state_that_alone_exceeds_the_memory_is_skipped_and_reported(pla
     plant.count()
     plant.send_aside("notes", {"id": 1, "t": 0})
     plant.expect_received("big", [1])
+
+
+@pytest.mark.parametrize("fields", [{}, {"feed": "big"}], ids=["shared", "solo"])
+def test_outputs_of_a_skipped_state_that_were_in_flight_are_released_before_their_ids_are_reused(plant, fields):
+    exact = '\nstream Exact = E.from(mq, topic: "exact").delay(2s).to(mq, topic: "out/exact", qos: 2, payload: seq)'
+    plant.grow(["big"], 64, {"big": {"source": LARGE.format("big") + exact, **fields}})
+    plant.send_aside("exact", {"seq": 1}, {"seq": 2})
+    plant.count()
+    plant.cluster.broker.process.freeze()
+    time.sleep(4)  # The broker will read the two outputs, but not their release.
+    plant.shrink(40)
+    plant.cluster.broker.process.thaw()
+    plant.reset("big")
+    plant.supervise(lambda: plant.losses("big") == ["outputs_lost"], "the report")
+    plant.count()
+    plant.send_aside("exact", *({"seq": seq} for seq in range(3, 7)))
+    wait_until(lambda: 6 in plant.results["exact"], what="the last result")
+    assert plant.results["exact"] == [1, 2, 3, 4, 5, 6]
 
 
 def test_memory_is_freed_while_a_reset_rule_cannot_be_built_or_a_deleted_rule_cannot_deliver(plant):
