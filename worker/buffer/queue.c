@@ -191,6 +191,17 @@ int queue_read(struct queue *queue, uint64_t index, struct queue_record *out)
     return take_record(&rest, out) ? 0 : ERR_CORRUPT;
 }
 
+void queue_keep_for_replay(struct queue *queue)
+{
+    queue->reader.segment->last_replayed = queue->buffer->snapshots + 1;
+}
+
+void queue_keep_all_for_replay(struct queue *queue)
+{
+    for (uint32_t at = 0; at < queue->spans_count; at++)
+        queue->spans[at].segment->last_replayed = queue->buffer->snapshots + 1;
+}
+
 struct queue_range queue_rest_of_span(const struct queue *queue, uint64_t index)
 {
     uint64_t skipped = index;

@@ -19,7 +19,7 @@ struct queue { /* Zero all fields except `buffer` to create an empty queue. */
     uint32_t spans_count;
     bool is_open; /* The last span ends at the end of its segment, which is in memory. */
     struct queue_reader {
-        const struct segment *segment; /* NULL if the reader is unused. */
+        struct segment *segment; /* NULL if the reader is unused. */
         struct bytes_buffer file; /* The content of `segment` if it is on disk. */
         uint32_t index, offset; /* The position of a record within the segment. */
     } reader;
@@ -44,6 +44,9 @@ void queue_free(struct queue *queue); /* Leaves the queue empty. */
 struct queue_range {
     uint64_t index, count;
 };
+/* Call after queue_read if a replay of the journal will read that record again. Its file is then never emptied. */
+void queue_keep_for_replay(struct queue *queue);
+void queue_keep_all_for_replay(struct queue *queue);
 /* Returns the records that share a span with the record at `index`, starting with that record. */
 struct queue_range queue_rest_of_span(const struct queue *queue, uint64_t index);
 /* Returns the records from `index` to the end of the span in which their segments add up to `bytes`, or to the end. */

@@ -10,6 +10,7 @@ from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
+from tests.harness.site import Site as Rules, rule
 from tests.harness.small_disk import MIB, SmallDisk
 from tests.harness.webhook import Webhook
 
@@ -76,6 +77,9 @@ class Site:
     def conditions(self, name):
         return {c["type"]: c for c in self.cluster.api().get(f"pipelines/{name}/p").json["conditions"]}
 
+    def count_waiting(self, name):
+        return sum(each["records"] for each in self.cluster.api().get(f"pipelines/{name}/p").json.get("backlogs", []))
+
     def drain(self, name):
         """Returns the numbers of the results that never arrived, after checking that they were counted."""
         self.is_up, sent = True, self.sources[name].sent
@@ -126,7 +130,13 @@ def test_inputs_of_a_paused_rule_leave_the_reserve_at_full_speed(site):
         def count_lost():
             return site.conditions("g").get("inputs_lost", {}).get("count", 0)
 
-        wait_until(lambda: count_lost() > 600, 90, "the discards", every=0.2)
+        def count_handled():
+            return count_lost() + site.count_waiting("g")
+
+        # The test's client limits the rate on a busy machine, so the deadline applies to each advance.
+        while (handled := count_handled()) != 900:
+            wait_until(lambda: count_handled() != handled, 90, f"progress after {handled} inputs", every=0.5)
+    assert count_lost() > 600
     assert site.disk.least_free_mib >= 96
 
 
@@ -193,11 +203,7 @@ def test_printed_command_heals_a_disk_that_is_full_of_waiting_inputs(site):
     for seq in range(600):
         event = {"event_type": "SensorReading", "seq": seq, "blob": "x" * 100000}
         site.sources["a"].client.publish("in/a", json.dumps(event), qos=1)
-
-    def count_waiting():
-        return sum(each["records"] for each in site.cluster.api().get("pipelines/a/p").json.get("backlogs", []))
-
-    wait_until(lambda: count_waiting() == 600, 60, "the inputs to be queued", every=0.2)
+    wait_until(lambda: site.count_waiting("a") == 600, 60, "the inputs to be queued", every=0.2)
     stall(site, "a")
     run_printed_command(site)
     wait_until(lambda: "journal_failed" not in site.conditions("a"), 60, "a new journal", every=0.2)
@@ -207,11 +213,40 @@ def test_printed_command_heals_a_disk_that_is_full_of_waiting_inputs(site):
     assert 0 < lost < 400 and sorted(site.results["a"].arrivals_on("out/a")) == list(range(lost, 600))
 
 
+def test_discard_on_a_full_disk_keeps_the_inputs_that_the_replay_of_another_rule_needs(site):
+    site = site(400)
+    cluster, worker = site.cluster, site.cluster.workers[0]
+    with Rules(cluster) as rules:
+        cluster.deploy(
+            "g", {name: {"source": rule(name), "state": {"disk": "sync"}, "history": "off"} for name in "pq"}
+        )
+        rules.assert_shared()
+        assert all(perun(cluster, "pause", name).returncode == 0 for name in ("g/p", "g/q"))
+        rules.publish(40, blob="x" * 100000)
+        wait_until(lambda: site.count_waiting("g") == 40, 60, "the inputs to be queued", every=0.2)
+        worker.process.terminate()
+        worker.start()
+        wait_until(lambda: worker.metric("perun_pipeline_backlog_records") >= 40, what="the restart")
+        assert perun(cluster, "resume", "g/p").returncode == 0
+        rules.check("p")
+        worker.kill()
+        site.disk.fill()
+        worker.start()
+        wait_until(lambda: "journal_failed" in site.conditions("g"), 60, "journal_failed", every=0.2)
+        assert perun(cluster, "discard-queue", "g/q", "@inputs", "--yes").returncode == 0
+        assert sum(file.stat().st_size for file in site.disk.view.glob("state/*.queue/*")) > 3 * MIB
+        worker.kill()
+        site.disk.free()
+        worker.start()
+        rules.publish()
+        rules.check("p")
+
+
 def test_deleting_one_rule_of_a_stalled_feed_frees_its_backlog(site):
     site = site(400)
     site.deploy("a", state={"disk": "sync"})
-    rule = {"source": archive("a"), "worker_affinity": "w1", "state": {"disk": "sync"}}
-    assert site.cluster.api().put("pipelines/a/q", rule).json["status"] == "running"
+    second = {"source": archive("a"), "worker_affinity": "w1", "state": {"disk": "sync"}}
+    assert site.cluster.api().put("pipelines/a/q", second).json["status"] == "running"
     site.queue(30, "a")
     stall(site, "a")
     assert perun(site.cluster, "delete", "pipeline", "a/q", "--discard-backlog", "--yes").returncode == 0

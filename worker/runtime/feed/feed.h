@@ -23,6 +23,7 @@ struct runner *feed_runner(const struct feed *feed);
 bool feed_fits(const struct feed *feed, const struct runner *next);
 /* Prepares a runner that has no state for runner_edit or runner_promote. Thread-safe. */
 void feed_join(struct feed *feed, struct runner *next);
+void feed_keep_input_files(struct feed *feed); /* No file of the input queue is emptied before the next snapshot. */
 
 /* Like runner_write_state and runner_read_state, but these include the members of a carrier. Reading also queues
  * `removed` for the saved alarms that the runner does not continue. */
