@@ -6,7 +6,7 @@ import random
 
 from bench.windows import OUT, measure, row
 
-SOURCE = 'stream S = Reading.from(Mq, topic: "in", time: ts).partition_by(device)'
+SOURCE = 'stream S = Reading.from(Mq, topic: "in", time: ts, idle: null).partition_by(device)'
 ALARM = f"{SOURCE}.alarm(when: t > 80, clear: t < 75, for: 5s, clear_for: 5s)"
 RECIPE = (
     f"{SOURCE}.emit(device, hot: if t > 80 then true else if t < 75 then false else prev(hot) ?? false)"

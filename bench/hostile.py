@@ -105,7 +105,7 @@ SHAPES = {
     "json.malformed": (', dead_letter: "dead"', TO, lambda n: '{"v":"%s' % ("\\n" * (n // 2))),
     "json.table_row": ("", None, lambda n: '{"id":1,"v":{"x":"%s"}}' % ("\\n" * (n // 2))),
     "json.events": (
-        ", time: t",
+        ", time: t, allowed_lateness: 0s, idle: null",
         ".window(1s).aggregate(n: count())" + TO,
         lambda n: json.dumps([{"t": 1767225600000 - i, "x": "\n" * 36} for i in range(n // 110)]),
     ),

@@ -18,7 +18,7 @@ SIMULATE = (binary(), "simulate", "--end", "drop")
 DEVICES = 1000
 SLICE = 20_000  # Events per timed slice.
 HEAD = 'connector Mq = mqtt(host: "localhost")\n'
-SOURCE = 'Reading.from(Mq, topic: "in", time: ts)'
+SOURCE = 'Reading.from(Mq, topic: "in", time: ts, allowed_lateness: 0s, idle: null)'
 AGGREGATE = ".aggregate(a: avg(temperature), m: max(temperature), n: count())"
 
 # Maps each name to (program, limit in ns per event). The limits apply to an idle core of an AMD EPYC (Zen 4).

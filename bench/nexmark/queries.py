@@ -13,9 +13,9 @@ class Query(NamedTuple):
 
 # A program starts with those of these streams that it mentions.
 VPL_SOURCES = {
-    "People": 'Person.from(mq, topic: "people", time: dateTime)',
-    "Auctions": 'Auction.from(mq, topic: "auctions", time: dateTime)',
-    "Bids": 'Bid.from(mq, topic: "bids", time: dateTime)',
+    "People": 'Person.from(mq, topic: "people", time: dateTime, allowed_lateness: 0s, idle: null)',
+    "Auctions": 'Auction.from(mq, topic: "auctions", time: dateTime, allowed_lateness: 0s, idle: null)',
+    "Bids": 'Bid.from(mq, topic: "bids", time: dateTime, allowed_lateness: 0s, idle: null)',
 }
 
 SQL_SOURCES = """
@@ -199,7 +199,7 @@ QUERIES = {
         """
     fn period(h): if h >= 8 and h <= 18 then "dayTime" else if h <= 6 or h >= 20 then "nightTime" else "otherTime"
     stream Out = Bids.where(0.908 * price > 1000000 and 0.908 * price < 50000000)
-        .emit(auction, bidder, price: 0.908 * price, bidTimeType: period(hour(event_time())), dateTime, extra,
+        .emit(auction, bidder, price: 0.908 * price, bidTimeType: period(hour(event_time(), "UTC")), dateTime, extra,
             c_counts: len(extra) - len(replace(extra, "c", "")))""",
         """
     SELECT auction, bidder, euros AS price,
