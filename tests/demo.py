@@ -24,7 +24,7 @@ from tests.harness.process import WaitTimeout, wait_until  # noqa: E402
 from tests.harness.webhook import Webhook  # noqa: E402
 
 PROGRAM = """\
-stream Readings = Reading.from(mq, topic: "plant/readings", time: ts)
+stream Readings = Reading.from(mq, topic: "plant/readings", time: ts, allowed_lateness: 0s, idle: null)
 
 stream Stats = Readings.partition_by(machine).window(1s)
     .aggregate(machine: last(machine), n: count(), energy: sum(energy), peak: max(temp))

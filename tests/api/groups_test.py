@@ -371,7 +371,7 @@ def test_passwords_in_programs_are_masked_and_survive_a_round_trip(fresh_cluster
 
 def test_cycles_across_groups_produce_a_warning(api):
     assert api.post("connectors", {"name": "ring", "connector_type": "mqtt", "params": {"host": "b1"}}).status == 201
-    program = 'stream S = Reading.from(ring, topic: "%s").to(ring, topic: "%s")\n'
+    program = 'stream S = Reading.from(ring, topic: "%s").where(v > 0).to(ring, topic: "%s")\n'
 
     def warnings(group, *topics):
         pipelines = [{"name": f"p{n}", "source": program % pair} for n, pair in enumerate(topics)]

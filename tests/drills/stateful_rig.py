@@ -20,7 +20,7 @@ stream Totals = In.window({WINDOW}).aggregate(first: first(seq), seq: last(seq),
 # These streams use event time, so `perun simulate` can compute their expected results regardless of faults. They use
 # QoS 2, so each result must arrive exactly once.
 PATTERNS = """
-stream In = Reading.from(exact, topic: "in/0", time: ts)
+stream In = Reading.from(exact, topic: "in/0", time: ts, idle: null)
 stream Low = In.where(kind == "low")
 stream High = In.where(kind == "high")
 stream Bursts = Low.partition_by(dev).window(session: 60ms).aggregate(first: first(seq), seq: last(seq), n: count()).to(exact, topic: "out/bursts")

@@ -73,7 +73,7 @@ RULES = {
         carries_late_events=True,
     ),
     "load": Rule(
-        f"{DEVICES}.window(1h).aggregate(dev, {START}, area: round(integral(kw) * 4000)).where(area > 0)",
+        f"{DEVICES}.window(1h, keep: 1d).aggregate(dev, {START}, area: round(integral(kw) * 4000)).where(area > 0)",
         f"""WITH lives AS (SELECT dev, min(ts) AS birth, max(ts) + 86400000 AS expiry FROM events GROUP BY dev),
             spans AS (SELECT *, coalesce(lead(ts) {BY_DEVICE}, expiry) AS stop FROM events JOIN lives USING (dev)
                 WHERE kw IS NOT NULL),

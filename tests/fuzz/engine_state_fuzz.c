@@ -31,7 +31,7 @@ static const char *const programs[] = {
     "stream Hot = A.partition_by(k).alarm(when: v > 3, clear: v < 2, for: 1s, clear_for: 1s, repeat: 2s)\n"
     "stream Gone = A.partition_by(t).alarm(absent: 1s)\n"
     "stream Seen = B.partition_by(k).alarm(clear_for: 2s)\n"
-    "stream Row = A.lookup(B, k).partition_by(t).alarm(when: v > B.v and hour(now()) > 0, for: B.k * 1s)\n"
+    "stream Row = A.lookup(B, k).partition_by(t).alarm(when: v > B.v and hour(now(), \"UTC\") > 0, for: B.k * 1s)\n"
     "stream Few = A.partition_by(k).window(1s).aggregate(n: count(), t: last(t)).alarm(when: n < 1)\n"
     "stream Many = A.partition_by(k).window(last: 3s).aggregate(n: count()).alarm(when: n > 1)\n",
 
@@ -43,7 +43,7 @@ static const char *const programs[] = {
     "stream K = A.window(3s, sliding: 1s, keep: 5s).aggregate(s: sum(v), m: min(v), p: percentile(v, 90), d: "
     "stddev(v))\n"
     "stream G = A.window(4s, sliding: 2s).partition_by(k).aggregate(k, s: sum(v), p: median(v))\n"
-    "stream G2 = A.window(3).partition_by(k).aggregate(k, s: sum(v))\n"
+    "stream G2 = A.partition_by().window(3).partition_by(k).aggregate(k, s: sum(v))\n"
     "stream E = A.partition_by(k).window(2s).emit(k, v)\n"
     "stream U = A.window(3, sliding: 1).emit(v, t)\n"
     "stream I = A.window(session: 2s).aggregate(n: count())\n"
@@ -69,7 +69,7 @@ static const char *const programs[] = {
     "stream O = P.strict().once().emit(s: sum(a.v), t: x.t)\n",
 
     "connector Mq = mqtt(host: \"h\")\n"
-    "stream In = A.from(Mq, topic: \"in\", time: ts, allowed_lateness: 2s)\n"
+    "stream In = A.from(Mq, topic: \"in\", time: ts, allowed_lateness: 2s, idle: null)\n"
     "stream W = In.partition_by(k).window(3s, sliding: 1s).aggregate(k, n: count(), s: sum(v))\n"
     "stream H = In.debounce(1s)\n"
     "stream Hot = In.partition_by(k).alarm(when: v > 3, for: 1s, repeat: 2s)\n"

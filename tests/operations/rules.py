@@ -385,7 +385,7 @@ def streams_of(rule):
 def program(rule, revision=0, generation=0):
     """A new revision must preserve all state. A new generation redefines the sum in Total and renames all other
     streams, which must reset everything except the count in Total and the lookup table."""
-    time = f", time: n, allowed_lateness: {LATENESS_MS}ms" if KINDS[rule.kind].has_event_time else ""
+    time = f", time: n, allowed_lateness: {LATENESS_MS}ms, idle: null" if KINDS[rule.kind].has_event_time else ""
     source = (
         f"let generation = {generation}\n"
         f'stream All = Input.from({SOURCES[rule.source].connector}, topic: "{input_filter(rule)}"{time})\n'
@@ -427,5 +427,5 @@ def faulty_program(rule, condition):
         f'stream All = Input.from(mq, topic: "{input_topic(rule, 0)}")\n'
         f'stream Faulty = {FAULTY[condition]}.where(r < 0).to(mq, topic: "unread")\n'
         f"stream Start = All.where(v == {RETAINED}).to(mq, {echo}, payload: {{n: n}})\n"
-        f"stream Loop = Echo.from(mq, {echo}).to(mq, {echo}, payload: {{n: n + 1}})\n"
+        f"stream Loop = Echo.from(mq, {echo}).where(n is not null).to(mq, {echo}, payload: {{n: n + 1}})\n"
     )

@@ -29,7 +29,7 @@ FAULTS = {"kill_worker": 100, "freeze_worker": 30, "kill_server": 6, "scale": 24
 DEVICES = 200
 PARTITIONS, WORKERS_MIN, WORKERS_MAX = 16, 2, 8
 EPOCH_MS, TICK_MS, WINDOW_MS, TIMEOUT_S = 1_700_000_000_000, 500, 2000, 120
-PROGRAM = """stream Totals = Reading.from(log, topic: "p.*.*", start: "earliest", time: at, allowed_lateness: 1s)
+PROGRAM = """stream Totals = Reading.from(log, topic: "p.*.*", start: "earliest", time: at, allowed_lateness: 1s, idle: null)
     .partition_by([topic(1), topic(2)])
     .window(2s)
     .aggregate(device: topic(2), first_at: min(at), n: count(), total: sum(value))

@@ -86,7 +86,7 @@ def test_state_shows_each_kind_of_operator(cluster):
         + """stream Other = F.from(mq, topic: "other")
 stream Count = In.partition_by(k).window(9).aggregate(total: sum(v), middle: median(v), seen: collect(v))
 stream Slide = In.partition_by(k).window(2h, sliding: 1h).aggregate(twice: 2 * sum(v))
-stream Group = In.window(9).partition_by(k).aggregate(k, n: count())
+stream Group = In.partition_by().window(9).partition_by(k).aggregate(k, n: count())
 stream Raw = In.partition_by([k, "x"]).window(9)
 stream Looked = Other.lookup(In, k).emit(v: In.v)
 stream Seq = In as a -> Other as b .partition_by(k).within(1h).emit(v: a.v)
@@ -94,7 +94,7 @@ stream Joined = join(In, Other).on(In.k == Other.k).window(1h).emit(v: In.v)
 stream Prev = In.partition_by(k).where(v > prev(v, 2))
 stream Quiet = In.partition_by(k).debounce(1h)
 stream Later = In.partition_by(k).delay(1h)
-stream Fleet = In.partition_by(k).window(latest_by: v % 4).aggregate(total: sum(v))
+stream Fleet = In.partition_by(k).window(latest_by: v % 4, keep: 1d).aggregate(total: sum(v))
 stream SoFar = In.partition_by(k).window(36500d, early: 3650d).aggregate(up: increase(v))
 stream Once = In.partition_by(k).distinct(k)
 stream First = In.partition_by(k).limit(2)
@@ -132,7 +132,7 @@ stream Change = In.partition_by(k).changed(v)
 
 
 def test_state_shows_all_open_event_time_windows(cluster):
-    source = 'E.from(mq, topic: "in", time: t, time_unit: "s", allowed_lateness: 1h)'
+    source = 'E.from(mq, topic: "in", time: t, time_unit: "s", allowed_lateness: 1h, idle: null)'
     deploy(cluster, f"stream W = {source}.window(1m).aggregate(n: count())")
     publish(cluster, [{"t": 1700000040 + t} for t in (0, 1, 300, 2, 301, 61)])
     wait_until(lambda: state(cluster))

@@ -405,7 +405,7 @@ def test_simulate_reports_reached_limits(tmp_path):
     program = """connector Mq = mqtt(host: "x")
 fn forever(x):
     while true: let y = x
-stream C = E.from(Mq, topic: "in", time: ts).window(1h).aggregate(c: count_distinct(ts), m: median(ts))
+stream C = E.from(Mq, topic: "in", time: ts, allowed_lateness: 0s, idle: null).window(1h).aggregate(c: count_distinct(ts), m: median(ts))
 stream Loop = E.where(ts == 7).emit(never: forever(ts)).to(Mq, topic: "loop/${never}")
 """
     events = b"".join(b'>in {"type":"E","ts":%d}\n' % n for n in [*range(10), 3600000, 3])
@@ -423,7 +423,7 @@ stream Loop = E.where(ts == 7).emit(never: forever(ts)).to(Mq, topic: "loop/${ne
 def test_simulate_warns_about_fields_that_no_event_contains(tmp_path):
     program = """connector Mq = mqtt(host: "x")
 stream Mean = E.from(Mq, topic: "in").partition_by(devcie).window(1h).aggregate(c: avg(celsius), n: count(unit))
-stream Warm = Mean.where(c > 20).emit(c, state: stat)
+stream Warm = E.where(celsius > 20).emit(celsius, state: stat)
 stream Pair = E as a -> E as b .within(1m).emit(first: a.celsius, second: b.celcius)
 stream Loop = E{2} as r .within(1m).emit(total: sum(r.celsius), oldest: r[0].celsius)
 """

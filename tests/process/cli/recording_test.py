@@ -165,7 +165,7 @@ def test_an_event_file_with_a_start_and_arrival_times_rejects_a_reading_from_209
     def run(header, arrival, *start):
         times = ["2099-01-01T00:00:00Z", "2026-03-02T06:01:00Z", "2026-03-02T06:02:00Z"]
         lines = [f'{arrival.format(i)}>m {{"ts":"{ts}"}}\n' for i, ts in enumerate(times)]
-        program = 'stream S = R.from(mq, topic: "m", time: ts).window(1h).aggregate(n: count())'
+        program = 'stream S = R.from(mq, topic: "m", time: ts, allowed_lateness: 0s, idle: null).window(1h).aggregate(n: count())'
         result = replay(tmp_path, header + "".join(lines), *flags, *start, program=program)
         return [(row["timestamp"][:4], row["n"]) for row in map(json.loads, result.stdout.splitlines())]
 

@@ -41,8 +41,8 @@ def test_timers_of_all_rules_fire_on_one_clock(tmp_path, end):
 def test_a_rule_on_event_time_waits_for_the_last_outputs_upstream(tmp_path):
     folder = rules(
         tmp_path,
-        mean__vpl=MEAN % ", time: ts",
-        all__vpl='stream T = Mean.from(mq, topic: "mean", time: ts).window(2m).aggregate(v: sum(v)).to(mq, topic: "sum")',
+        mean__vpl=MEAN % ", time: ts, allowed_lateness: 0s, idle: null",
+        all__vpl='stream T = Mean.from(mq, topic: "mean", time: ts, allowed_lateness: 0s, idle: null).window(2m).aggregate(v: sum(v)).to(mq, topic: "sum")',
         site__evt='>in {"v":1,"ts":1800000000}\n>in {"v":2,"ts":1800000060}\n',
     )
     assert outputs(folder, "v") == [("mean", 1), ("mean", 2), ("sum", 3)]

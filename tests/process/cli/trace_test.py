@@ -26,7 +26,7 @@ PROGRAM = """stream Hot = Reading.from(mq, topic: "in/+")
     .where(celsius > 80 and ok)
     .to(mq, topic: "out/hot")
 stream Sums = Reading.from(mq, topic: "in/+").window(3).aggregate(sum: sum(celsius)).to(mq, topic: "out/sums")
-stream Jumps = Reading.from(mq, topic: "in/+").where(prev(celsius) == null or celsius > prev(celsius)).to(mq, topic: "out/jumps")
+stream Jumps = Reading.from(mq, topic: "in/+").partition_by().where(prev(celsius) == null or celsius > prev(celsius)).to(mq, topic: "out/jumps")
 """
 FILTER = PROGRAM.split("stream Sums")[0]
 INPUTS = [

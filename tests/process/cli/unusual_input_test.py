@@ -131,7 +131,7 @@ def test_a_deep_value_does_not_remove_the_others_from_top(simulate):
 @pytest.mark.parametrize("element_time", ["n/a", START_MS - 3600000], ids=["invalid", "late"])
 @pytest.mark.parametrize("is_valid", [True, False])
 def test_a_delayed_element_does_not_blame_the_next_message(simulate, element_time, is_valid):
-    source = """stream In = R.from(mq, topic: "in", time: ts, idle: 1m, dead_letter: "dead")
+    source = """stream In = R.from(mq, topic: "in", time: ts, allowed_lateness: 0s, idle: 1m, dead_letter: "dead")
 stream S = In.delay(5m).unnest(parts, time: at).window(1m).aggregate(n: count()).to(mq, topic: "out")"""
     second = {"ts": START_MS + 3600000} if is_valid else {"n": 2}
     messages = [message("in", ts=START_MS, parts=[{"at": element_time}]), message("in", 3600, **second)]
@@ -139,7 +139,7 @@ stream S = In.delay(5m).unnest(parts, time: at).window(1m).aggregate(n: count())
 
 
 def test_a_delayed_result_does_not_postpone_the_watermark_of_the_next_message(simulate):
-    source = """stream In = R.from(mq, topic: "in", time: ts, idle: 5s).to(mq, topic: "copy", payload: v)
+    source = """stream In = R.from(mq, topic: "in", time: ts, allowed_lateness: 0s, idle: 5s).to(mq, topic: "copy", payload: v)
 stream S = In.window(1m).aggregate(n: count()).delay(20s).to(mq, topic: "out", payload: n)"""
     # The unmatched message lets the window close between two inputs.
     messages = [message("in", 30, ts=START_MS, v=1), message("other", 95, v=0)]

@@ -104,7 +104,7 @@ def test_event_data_is_stored_unchanged_or_becomes_a_dead_letter(scene, influx):
 
 def test_window_results_of_different_keys_are_different_points(scene, influx):
     scene.deploy_program(
-        f'stream Out = Reading.from(mq, topic: "{scene.name}", time: ts).partition_by(dev).window(1s)'
+        f'stream Out = Reading.from(mq, topic: "{scene.name}", time: ts, allowed_lateness: 0s, idle: null).partition_by(dev).window(1s)'
         '.aggregate(t: avg(t)).emit(t).to(influx, format: "influx", measurement: "means")'
     )
     devices = [*(f"d{n}" for n in range(20)), 7, "", None]

@@ -235,7 +235,7 @@ def test_partition_becomes_idle_but_not_during_a_pause(scene):
         return [event["n"] for event in scene.web.events() if "n" in event]
 
     scene.settings = {}
-    source = scene.source(", time: at, idle: 4s")
+    source = scene.source(", time: at, allowed_lateness: 0s, idle: 4s")
     scene.deploy_program(f"{source}.to(web)\nstream Count = Out.window(1s).aggregate(n: count()).to(web)")
     send(0, 0)
     send(0, 1)

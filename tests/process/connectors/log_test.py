@@ -319,7 +319,7 @@ def test_replay_of_uneven_partitions_makes_no_event_late(scene, log):
         log.produce(scene.name, [Record(value, partition) for partition in [0] * 900 + [1, 2]])
         time.sleep(0.003)
     sources = [
-        f'stream S{n} = Reading.from(log, topic: "{topic}", start: "earliest", time: at, allowed_lateness: 1s)\n'
+        f'stream S{n} = Reading.from(log, topic: "{topic}", start: "earliest", time: at, allowed_lateness: 1s, idle: null)\n'
         for n, topic in enumerate(log.partition_filters(scene.name))
     ]
     merged = "S0" if len(sources) == 1 else "merge(S0, S1, S2)"
@@ -342,7 +342,7 @@ def test_slower_partition_is_not_late_across_an_edit_a_failover_and_a_deleted_gr
         scene.sent += len(partitions)
         wait_until(lambda: len(outputs("partition")) == scene.sent, 60, "the events")
 
-    program = scene.source(", time: at") + ".to(web)\n"
+    program = scene.source(", time: at, allowed_lateness: 0s, idle: null") + ".to(web)\n"
     program += "stream Count = Out.window(1s).aggregate(at: min(at), n: count()).to(web)"
     scene.deploy_program(program)
     scene.wait_in_sync()

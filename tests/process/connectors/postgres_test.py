@@ -222,7 +222,7 @@ def test_queued_rows_keep_their_time_and_local_date_through_a_takeover(scene, db
         for site, zone in zones.items()
     )
     scene.deploy_program(
-        f'stream In = Reading.from(mq, topic: "{scene.name}", time: timestamp, time_unit: "s")\n{days}'
+        f'stream In = Reading.from(mq, topic: "{scene.name}", time: timestamp, time_unit: "s", allowed_lateness: 0s, idle: null)\n{days}'
         'stream Rows = In.where(seq < 2).to(db, table: "t")\nstream Days = merge(Berlin, Lima, Utc).to(db, table: "days")\n'
         "stream Marks = In.where(seq == 2).to(letters)"
     )

@@ -446,7 +446,7 @@ stream Out = Use.from(plant, topic: "rated").lookup(Rates, id).emit(n, v: Rates.
 
 
 def test_shards_whose_clocks_differ_are_delivered_one_at_a_time(site):
-    rule = """stream Out = R.from(plant, topic: "halls/+", time: ts, max_ahead: 1ms).partition_by(topic(1)).window(100ms)
+    rule = """stream Out = R.from(plant, topic: "halls/+", time: ts, max_ahead: 1ms, allowed_lateness: 0s, idle: null).partition_by(topic(1)).window(100ms)
     .aggregate(hall: topic(1), start: window_start(), n: count() * 1).to(db, table: "halls", upsert: ["hall", "start"])"""
     site.db.sql("CREATE TABLE halls (hall text, start bigint, n int, PRIMARY KEY (hall, start))")
     site.run("halls", rule, pipeline={"shards": ["halls/a", "halls/b"]})

@@ -19,7 +19,7 @@ OVERHEATED = (
     '    .alarm(when: celsius > 80, labels: {severity: "critical"})'
 )
 FREEZERS = """\
-stream In = Freezer.from(mq, topic: "freezers", time: at)
+stream In = Freezer.from(mq, topic: "freezers", time: at, idle: null)
 stream Warm = In.partition_by(id)
     .alarm(when: celsius > -15 and not defrosting and door != "ajar", clear: celsius < -17, labels: {severity, hall})
     .select(key).to(mq, topic: "alarms")

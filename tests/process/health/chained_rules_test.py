@@ -33,7 +33,9 @@ def test_a_deployment_warns_whichever_rule_comes_first(single):
     assert deploy(single, "d", r=READER % ", type: null") == []
     pair = {"p": PRODUCER.replace("metric", "m"), "r": READER.replace("metric", "m") % ""}
     assert deploy(single, "e", **pair) == warning("r", producer=" in pipeline p")
-    assert deploy(single, "f", both="\n".join(pair.values()).replace('"m"', '"n"')) == warning("both")
+    # Within one program, only a wildcard makes it a warning instead of an error.
+    both = PRODUCER.replace("metric", "n/1") + "\n" + READER.replace("metric", "n/+") % ""
+    assert deploy(single, "f", both=both) == warning("both")
 
 
 def test_a_worker_logs_a_source_that_accepts_nothing_once(single):
@@ -53,7 +55,7 @@ def test_a_worker_logs_a_source_that_accepts_nothing_once(single):
     "program, events, count",
     [
         (READER % "", METRIC * 2, 1),
-        (READER % "" + "\n" + PRODUCER, METRIC, 1),
+        (READER % "" + "\n" + PRODUCER.replace("metric", "other"), METRIC, 1),
         (READER % ", time: ts, allowed_lateness: 1s", METRIC, 1),
         (READER % ', type: "kind"', '>metric {"kind":"Metric"}\n', 1),
         (READER % "", METRIC + ">metric {}\n", 0),

@@ -33,7 +33,7 @@ ROWS = {name: (name, problem) for name, *_, problem in CONDITIONS} | {
 INVALID_INPUTS = {"inputs_rejected", "inputs_late", "inputs_ahead", "inputs_mistyped"}  # A few are information.
 LEVELS = {"FAILING": "critical", "DEGRADED": "warning", "INFO": "info"}
 FROM, TO = 'stream S = E.from(mq, topic: "@/in")', '.to(mq, topic: "@/out")'
-TIMED = 'stream S = E.from(mq, topic: "@/in", time: ts).window(1s).aggregate(n: count())' + TO
+TIMED = 'stream S = E.from(mq, topic: "@/in", time: ts, allowed_lateness: 0s, idle: null).window(1s).aggregate(n: count())' + TO
 COUNTS = FROM + ".window(1000).aggregate(n: count())" + TO
 LOOKUP = f'stream Limits = Limit.from(mq, topic: "@/limit")\n{FROM}.lookup(Limits, k){TO}'
 PATIENT = ["--ping-misses", "600"]  # A frozen worker stays connected.
@@ -343,7 +343,7 @@ def renamed_during_a_crash(rule):
 def stuck_alarm(rule):
     rule.deploy(f"{FROM}.partition_by(id).alarm(when: leak or smoke){TO}")
     for end in "removal", "edit":
-        rule.publish({"id": 1, "leak": True}, *[{"id": 1, "leak": False}] * 10)
+        rule.publish({"id": 1, "smoke": True}, *[{"id": 1, "leak": False}] * 10)
         rule.expect("field_mismatch", "`when` is unknown for events without `smoke`")
         assert "?? false" in rule.placement()["conditions"][0]["fix"]
         if end == "removal":

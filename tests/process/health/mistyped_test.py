@@ -28,7 +28,7 @@ RULES = [
     # The strings are not flags.
     *[(f'In.where(v != "2.5" and {e})', "where") for e in ("v", "not v", "v == false", "(v ?? 0) != true")],
     ('In.where(v != "2.5").emit(x: if v then 1 else 0)', "emit"),
-    ('In.where(v != "2.5").window(1m).aggregate(d: duration_where(v))', "window"),
+    ('In.where(v != "2.5").window(1m, keep: 1d).aggregate(d: duration_where(v))', "window"),
     ('In.where(v == "1" or v in [true, "n/a"])', None),
     # The two numbers become quoted numbers.
     ("In.where(is_int(v) or is_float(v)).select(q: [to_string(v)]).emit(x: q[0] + q[0])", None),
@@ -38,7 +38,7 @@ RULES = [
     ("In.window(1m, sliding: 10s).aggregate(s: sum(v), m: max(v))", "window"),
     ("In.window(last: 1m).aggregate(m: median(v))", "window"),
     ("In.window(1m).aggregate(m: max(v))", "window"),
-    ("In.window(1m).aggregate(m: time_avg(v))", "window"),
+    ("In.window(1m, keep: 1d).aggregate(m: time_avg(v))", "window"),
     ("In.window(1m).where(v > 0)", "where"),
     ("In as a -> In where v > 99 as b .within(1m)", "sequence"),
     ('In.where(v != "1").window(1m).aggregate(n: count(v), v: last(v), t: max(type_of(v)))', None),
@@ -48,7 +48,7 @@ RULES = [
 ]
 
 
-@pytest.mark.parametrize("time, flags", [("", []), ("", ["--why"]), (", time: t, allowed_lateness: 5s", [])])
+@pytest.mark.parametrize("time, flags", [("", []), ("", ["--why"]), (", time: t, allowed_lateness: 5s, idle: null", [])])
 def test_simulate_counts_each_value_once_per_operator(tmp_path, time, flags):
     streams = "".join(f"stream S{i} = {rule}\n" for i, (rule, _) in enumerate(RULES))
     (tmp_path / "p.vpl").write_text(f'stream In = E.from(mq, topic: "in"{time})\n{streams}')

@@ -237,7 +237,7 @@ def test_invalid_inputs_are_sent_once_per_rule_and_hide_no_other_cause(tmp_path,
 
     later, seconds = tmp_path / "later", itertools.count(1700009000)
     payloads = ['{"v": "unavailable", "ts": NOW}', "unavailable"]
-    source = 'stream S = E.from(mq, topic: "in", time: ts).where(v > 0).window(1s).aggregate(n: count())'
+    source = 'stream S = E.from(mq, topic: "in", time: ts, allowed_lateness: 0s, idle: null).where(v > 0).window(1s).aggregate(n: count())'
     with Cluster(coordinators=1, workers=1, env=rewindable_clock(later, -120)) as cluster:
         cluster.add_mqtt_connector()
         pipeline = {"name": "p", "source": source + '.to(mq, topic: "out")'}

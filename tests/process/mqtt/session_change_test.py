@@ -98,7 +98,7 @@ def test_an_edit_that_divides_the_session_of_two_equal_connectors(cluster):
 def test_edits_of_a_connector_that_all_members_of_a_feed_declare(cluster):
     def spec(host, params=""):
         declaration = f'connector mq = mqtt(host: "{host}", port: {cluster.broker.port}{params})\n'
-        source = declaration + 'stream C = SensorReading.from(mq, topic: "in/+")' + COUNT
+        source = declaration + 'stream C = SensorReading.from(mq, topic: "in/+").partition_by()' + COUNT
         return {"pipelines": [{"name": name, "source": source.format(name)} for name in "pq"]}
 
     path, login = "pipeline-groups/g?wait=9", ', username: "u", password: "new"'

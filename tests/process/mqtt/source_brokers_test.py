@@ -11,8 +11,8 @@ from tests.harness.process import wait_until
 from tests.harness.stateful import pair, placement_of, wait_in_sync
 
 # The output's seq is a running count, so a duplicated input produces an extra number.
-COUNT = 'stream C = SensorReading.from(mq, topic: "in/+").emit(seq: (prev(n) ?? 0), n: (prev(n) ?? 0) + 1)'
-COUNT += '.to(mq, topic: "out")\n'
+COUNT = 'stream C = SensorReading.from(mq, topic: "in/+").partition_by()'
+COUNT += '.emit(seq: (prev(n) ?? 0), n: (prev(n) ?? 0) + 1).to(mq, topic: "out")\n'
 
 
 def relay(connector, topic="x"):

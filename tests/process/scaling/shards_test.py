@@ -256,7 +256,7 @@ OTHER = '\nstream Other = Alarm.from(mq, topic: "plant/+/+/alarm")'
         (SITES, f"In.partition_by(topic(2)){COUNT}", 'could span the shards "plant/a/#" and "plant/b/#"'),
         (LINES, f"In.partition_by(topic(1)){COUNT}", "lacks `topic(2)`"),
         (SITES, "In.distinct()", "lacks `topic(1)`"),
-        (SITES, "In.where(prev(v) > v)", "lacks `topic(1)`"),
+        (SITES, "In.partition_by().where(prev(v) > v)", "lacks `topic(1)`"),
         (SITES, "In as a -> In as b .within(1s)", "lacks `topic(1)`"),
         (SITES, f"join(In, Other).on(topic(1)).window(1s){OTHER}", None),
         (SITES, f"join(In, Other).on(In.dev == Other.dev).window(1s){OTHER}", "lacks `topic(1)`"),

@@ -300,13 +300,13 @@ def test_windows_never_contradict_the_results_of_a_lost_state(loss):
 
         def rule(name, options=""):
             return f"""stream In = R.from(mq, topic: "in"{options})
-stream Short = In.window(200ms).aggregate(rule: "{name}", end: to_int(window_end()), kw: time_avg(kw)).to(web)
+stream Short = In.window(200ms, keep: 1d).aggregate(rule: "{name}", end: to_int(window_end()), kw: time_avg(kw)).to(web)
 stream Long = In.window(last: 1h).aggregate(rule: "{name}-long", kw: last(kw)).to(web)
 stream High = In.alarm(when: kw > 80, for: 1h).to(web)
 stream Plain = Long.to(mq, topic: "plain", payload: kw)"""
 
         names = ["a", "b", "timed"]
-        cluster.deploy("g", {"a": rule("a"), "b": rule("b"), "timed": rule("timed", ", time: ts")})
+        cluster.deploy("g", {"a": rule("a"), "b": rule("b"), "timed": rule("timed", ", time: ts, allowed_lateness: 0s, idle: null")})
         assert len(set(placement_field(cluster, "feed_id").values()) - {None}) == 1
         publisher = new_client("publisher")
         publisher.connect("127.0.0.1", cluster.broker.port)

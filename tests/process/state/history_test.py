@@ -36,7 +36,7 @@ stream Total = In.emit(seq, total: (prev(total) ?? 0) + seq).to(mq, topic: "out/
 stream Quiet = In.partition_by(tank).debounce(150ms).emit(seq).to(mq, topic: "out/quiet", qos: 2)
 """
 ECHO = 'stream Echo = Level.from(mq, topic: "level/+").emit(seq).to(mq, topic: "out/each")\n'
-NEIGHBOUR = 'stream Wide = Any.from(mq, topic: "%s").where(seq < 0).emit(seq, before: prev(seq))'
+NEIGHBOUR = 'stream Wide = Any.from(mq, topic: "%s").where(seq < 0).partition_by().emit(seq, before: prev(seq))'
 
 
 class Plant:

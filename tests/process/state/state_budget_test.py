@@ -12,7 +12,7 @@ from tests.harness.cluster import binary
 
 SOURCES = {
     "arrival": "stream In = R\n",
-    "event": 'connector Mq = mqtt(host: "h")\nstream In = R.from(Mq, topic: "in", time: ts)\n',
+    "event": 'connector Mq = mqtt(host: "h")\nstream In = R.from(Mq, topic: "in", time: ts, allowed_lateness: 0s, idle: null)\n',
 }
 KEYED = "stream S = In.partition_by(dev)"
 SUMS = ".aggregate(dev, n: count(), s: sum(v))"
@@ -336,7 +336,7 @@ def test_large_events_in_a_shared_window_leave_the_small_ones(tmp_path):
 
 
 def test_large_events_in_a_reorder_buffer_do_not_force_the_watermark(tmp_path):
-    program = SOURCES["event"].replace("ts)", "ts, allowed_lateness: 1m)") + KEYED + ".window(1)" + SUMS
+    program = SOURCES["event"].replace("lateness: 0s", "lateness: 1m") + KEYED + ".window(1)" + SUMS
     events = [{"ts": n, "dev": n, "v": 1, "pad": "x" * 70000} for n in range(30)]
     results, report = simulate(tmp_path, program, events, "--state-budget", "1MiB", "--restart-every", "7")
     assert [(r["dev"], "_incomplete" in r) for r in results] == [(n, False) for n in range(30)]
@@ -344,7 +344,7 @@ def test_large_events_in_a_reorder_buffer_do_not_force_the_watermark(tmp_path):
 
 
 def test_large_events_in_a_backlog_do_not_displace_the_versions_of_a_row(tmp_path):
-    program = SOURCES["event"].replace("ts)", "ts, allowed_lateness: 1m)")
+    program = SOURCES["event"].replace("lateness: 0s", "lateness: 1m")
     program += "stream Rows = In.where(v > 0)\n"
     program += "stream S = In.where(v <= 0).lookup(Rows, dev).where(v == 0).emit(v: Rows.v)"
     events = [{"ts": n, "dev": 0, "v": n % 2 * n} for n in range(1, 7)]
@@ -363,7 +363,7 @@ def test_many_evictions_from_a_running_aggregate_mark_no_other_key(tmp_path):
 
 
 def test_only_outliers_are_evicted_from_a_reorder_buffer(tmp_path):
-    program = SOURCES["event"].replace("ts)", "ts, allowed_lateness: 1m)") + KEYED + ".window(1)" + SUMS
+    program = SOURCES["event"].replace("lateness: 0s", "lateness: 1m") + KEYED + ".window(1)" + SUMS
     large = [{"ts": 100 + n, "dev": 99, "v": 1, "pad": "x" * 20000} for n in range(70)]
     small = [{"ts": ts, "dev": dev, "v": 1} for dev, ts in enumerate((1, 200))]
     flags = ("--state-budget", "1MiB", "--standby", "--restart-every", "17")
@@ -374,7 +374,7 @@ def test_only_outliers_are_evicted_from_a_reorder_buffer(tmp_path):
 
 
 def test_large_keys_do_not_force_the_watermark(tmp_path):
-    program = SOURCES["event"].replace("ts)", "ts, allowed_lateness: 1m)") + KEYED + ".window(1s)" + SUMS
+    program = SOURCES["event"].replace("lateness: 0s", "lateness: 1m") + KEYED + ".window(1s)" + SUMS
     events = [{"ts": n, "dev": f"{n:020000}", "v": 1} for n in range(70)] + [{"ts": 2000, "dev": 1, "v": 1}]
     results, report = simulate(tmp_path, program, events, "--state-budget", "1MiB")
     assert results[-1]["dev"] == 1 and "watermark_forced" not in report
@@ -388,6 +388,6 @@ def test_large_distinct_values_of_one_key_do_not_displace_other_keys(tmp_path):
 
 
 def test_an_input_at_a_limit_becomes_a_dead_letter(tmp_path):
-    program = SOURCES["event"].replace("ts)", 'ts, dead_letter: "dead")') + OVER_LIMIT["where"]
+    program = SOURCES["event"].replace("time: ts", 'time: ts, dead_letter: "dead"') + OVER_LIMIT["where"]
     event = {"ts": 1, "dev": 9, "s": "A" * 70000}
     assert simulate(tmp_path, program, [event])[0] == [{"type": "R", **event}]

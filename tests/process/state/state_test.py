@@ -797,7 +797,7 @@ def test_large_state_moves_to_another_worker(is_update):
         assert cluster.events_of("state_lost") == []
 
 
-TIMED = """stream In = Reading.from(mq, topic: "in/0", time: ts, allowed_lateness: 5s)
+TIMED = """stream In = Reading.from(mq, topic: "in/0", time: ts, allowed_lateness: 5s, idle: null)
 stream Dev = Device.from(mq, topic: "in/dev", time: ts, allowed_lateness: 5s)
 stream All = In.changed(seq).emit(seq).to(mq, topic: "out/all")
 stream Fives = In.lookup(Dev, id: dev).emit(seq, most: Dev.max).window(5).aggregate(seq: last(seq), sum: sum(most)).to(mq, topic: "out/fives")
@@ -832,7 +832,7 @@ def test_update_keeps_event_time_buffers_and_lookup_tables():
 
 def test_buffered_events_survive_a_new_source_and_a_scale_down():
     """The update inserts a source and removes a replica. The events in its reorder buffer must not be lost."""
-    waiting = 'stream In = Reading.from(mq, topic: "in/0", time: ts, allowed_lateness: 5s).partition_by(seq).changed(ts).emit(seq).to(mq, topic: "out/all")\n'
+    waiting = 'stream In = Reading.from(mq, topic: "in/0", time: ts, allowed_lateness: 5s, idle: null).partition_by(seq).changed(ts).emit(seq).to(mq, topic: "out/all")\n'
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy(cluster, waiting, replicas=2, partition_key="seq")
         sink = Sink(cluster.broker.port, ["out/all"])
