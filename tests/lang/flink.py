@@ -37,7 +37,9 @@ from bench.flink import peer  # noqa: E402
 
 GRID_MS = 250
 LATENESS_S = 5
-SOURCE = f'connector Mq = mqtt(host: "localhost")\nstream R = Reading.from(Mq, topic: "in", time: ts, allowed_lateness: {LATENESS_S}s)\n'
+SOURCE = f"""connector Mq = mqtt(host: "localhost")
+stream R = Reading.from(Mq, topic: "in", time: ts, allowed_lateness: {LATENESS_S}s, idle: null)
+"""
 AGGREGATE = ".aggregate(device, since: min(ts), n: count(), s: sum(temperature), a: avg(temperature), hi: max(temperature), states: count_distinct(state))"
 END = "DATE_FORMAT(window_end, 'yyyy-MM-dd''T''HH:mm:ss.SSS''Z''') AS `timestamp`, "
 

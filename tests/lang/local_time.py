@@ -43,7 +43,8 @@ WINDOWS = {
 
 def simulate(streams, events, is_event_time, *options):
     """Runs one stream per entry on events that have their time in `s`. Returns the outputs of each stream."""
-    source = 'stream In = E.from(mq, topic: "t"%s)\n' % (", time: s * 1000" if is_event_time else "")
+    time = ", time: s * 1000, allowed_lateness: 0s, idle: null" if is_event_time else ""
+    source = f'stream In = E.from(mq, topic: "t"{time})\n'
     start = datetime.fromtimestamp(events[0]["s"], timezone.utc).isoformat()
     with tempfile.NamedTemporaryFile("w", suffix=".vpl") as program:
         program.write(source + "".join(f"stream S{i} = {text}\n" for i, text in enumerate(streams)))

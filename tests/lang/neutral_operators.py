@@ -46,7 +46,7 @@ RULES = {
     "empty windows": f"Hour = R .partition_by(dev) .window(1h, keep: 3h){SUM}\nS = Hour .partition_by() .window(6h){TOTAL}",
     "groups": f"Hour = R .window(1h).partition_by(dev){SUM}\nS = Hour .partition_by() .window(4h, align: 1h){TOTAL}",
     "released events": f"Held = R .partition_by(dev) .window(2h)\nS = Held .partition_by() .window(4h){TOTAL}",
-    "time-weighted": f"{HOURS}S = Hour .partition_by(dev) .window(6h).aggregate(dev, v: time_avg(v))",
+    "time-weighted": f"{HOURS}S = Hour .partition_by(dev) .window(6h, keep: 1d).aggregate(dev, v: time_avg(v))",
     "sessions": f"Visit = R .partition_by(dev) .window(session: 1h){SUM}\nS = Visit .partition_by() .window(6h){TOTAL}",
     "counts": f"{HOURS}Three = Hour .partition_by(dev) .window(3){SUM}\nS = Three .partition_by() .window(6h){TOTAL}",
     "trailing": f"{HOURS}Recent = Hour .partition_by(dev) .window(last: 3h){SUM}\nS = Recent .partition_by() .window(6h){TOTAL}",
@@ -128,8 +128,8 @@ NEUTRAL = {
     "on": [Neutral(".on(true)", applies=follows(r"join\("))],
     "within": [Neutral(".within(1000d)", applies=follows("->"))],
     "not": [Neutral(".not(Never)", applies=follows("->"))],
-    "allowed_lateness": [Neutral(".allowed_lateness(0s)", applies=follows(r"ts\)$"))],
-    "watermark": [Neutral(".watermark(0s)", applies=follows(r"ts\)$"))],
+    "allowed_lateness": [Neutral(".allowed_lateness(0s)", applies=follows(r"0s\)$"))],
+    "watermark": [Neutral(".watermark(0s)", applies=follows(r"0s\)$"))],
     # These change the structure of the program instead of adding an operator.
     "stream": [Neutral(SPLIT)],
     "merge": [
@@ -149,7 +149,11 @@ NEVER_NEUTRAL = {
 }
 
 # ---- Inputs ----
-CLOCKS = {"arrival time": ")", "event time": ", time: ts)", "disordered": ", time: ts).allowed_lateness(40m)"}
+CLOCKS = {
+    "arrival time": ")",
+    "event time": ", time: ts, idle: null, allowed_lateness: 0s)",
+    "disordered": ", time: ts, idle: null).allowed_lateness(40m)",
+}
 
 
 def write_events(path, seed, is_disordered):

@@ -86,7 +86,7 @@ def check(binary, seed):
     def mixed(key):
         return rng.choice([key, str(key)])
 
-    for time in "", ", time: ts, allowed_lateness: 1s":
+    for time in "", ", time: ts, allowed_lateness: 1s, idle: null":
         expected = simulate(binary, RULES, seed, lambda key: f"key-{key}", time)
         for flags in [], ["--standby", "--restart-every", "1"]:
             found = simulate(binary, RULES, seed, mixed, time, *flags)

@@ -99,7 +99,7 @@ def check(perun, seed):
         return {name: sorted(found, key=lambda o: o["id"]) for name, found in outputs.items() if "Other" in name}
 
     delays = {t: rng.randrange(LATENESS_S) for t, _, _ in events}
-    timed = ', time: ts, time_unit: "s"'
+    timed = ', time: ts, time_unit: "s", idle: null'
     for time, sent in (
         ("", messages(lambda t, d: 0)),
         (f"{timed}, allowed_lateness: {LATENESS_S}s", messages(lambda t, d: delays[t])),
@@ -120,7 +120,8 @@ def check(perun, seed):
     slow = [(t + 2, "d/b", {"id": "b", "v": v, "ts": START_S + t + 0.5}) for t, d, v in events if d == "b"]
     steady = [(t, "d/a", {"id": "a", "v": 1, "ts": START_S + t}) for t in range(now + 3)]
     sent = rows + sorted(steady + slow, key=lambda message: message[0])
-    with_alarms, alone = (others(simulate(perun, program(rules, timed, a), sent, [])) for a in (True, False))
+    strict = f"{timed}, allowed_lateness: 0s"
+    with_alarms, alone = (others(simulate(perun, program(rules, strict, a), sent, [])) for a in (True, False))
     yield "other readers of a slow device", add_keys(alone), with_alarms
 
 

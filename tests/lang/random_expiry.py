@@ -104,7 +104,7 @@ def check(perun, seed):
     rng = random.Random(seed)
     for has_row_time, lateness in (False, None), (True, None), (True, 0), (True, 6):
         keep, messages = rng.choice([1, 4, 10, 25]), random_messages(rng, has_deletions=not has_row_time)
-        time = "" if lateness is None else TIME + f", allowed_lateness: {lateness}s" * (lateness > 0)
+        time = "" if lateness is None else TIME + ", idle: null" + f", allowed_lateness: {lateness}s" * (lateness > 0)
         program = PROGRAM.format(row_time=TIME * has_row_time, time=time, keep=keep)
         for flags in MODES:
             outputs = simulate(perun, program, messages, flags)

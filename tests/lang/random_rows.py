@@ -153,7 +153,7 @@ def check(perun, seed):
         for key, transitions in expected_transitions(messages).items():
             yield f"Over {key} {flags}", transitions, found[key]
     messages = random_messages(random.Random(seed))
-    for time in ("", f', time: ts, time_unit: "s", allowed_lateness: {LATENESS_S}s'):
+    for time in ("", f', time: ts, time_unit: "s", allowed_lateness: {LATENESS_S}s, idle: null'):
         each, totals = expected(messages, bool(time))
         for flags in RESTARTS:
             outputs = simulate(perun, PROGRAM.format(time=time, window=WINDOW_S), messages, flags)
