@@ -1682,7 +1682,7 @@ schemas:
       unknown: Events that [did not change an alarm](../vpl/alarms.md#unknown-input) or had a null `payload:`.
       counter_drops: Readings of a [counter](../vpl/windows.md#counters) that were negative or below its mark.
       expired: "[Held values](../vpl/windows.md#held-values) other than zero that expired."
-      impossible_rises: Readings of a counter that exceeded its `max_per_hour`.
+      impossible_rises: Readings of a counter that were spikes or exceeded its `max_per_hour`.
   Operators:
     properties:
       version: integer

@@ -152,6 +152,7 @@ static void add_paths(struct pipeline *p)
     for (uint32_t i = 0; i < program->paths_count; i++) {
         const struct program_path *path = &program->paths[i];
         p->scanner.nested[i] = PROGRAM_NONE;
+        p->scanner.reads_data |= path->segments_count > 1 && text_is(path->segments[0], "data");
         if (path->segments_count == 1 || count == SCAN_PATHS_MAX) continue;
         p->scanner.paths[count] = (struct scan_path){
             .field = path->field, .segments = path->segments, .segments_count = path->segments_count};
@@ -250,4 +251,13 @@ void pipeline_free(struct pipeline *p)
     bytes_buffer_free(&p->retained_key);
     text_builder_free(&p->failure);
     free(p);
+}
+
+void pipeline_set_legacy(struct pipeline *p, bool is_legacy)
+{
+    if (p->is_legacy == is_legacy) return;
+    p->is_legacy = is_legacy;
+    p->input.last_type_route = NULL;
+    p->watermark.settles = !is_legacy && p->program->settles && p->watermark.lateness_ms > 0;
+    p->watermark.follows_wall = true;
 }

@@ -38,7 +38,7 @@ def generate(rng):
             totals[key] = rng.choice([0, 0, totals[key] // 3])
         totals[key] += rng.choice([0, 1, 3, 40])
         total = totals[key]
-        glitches = [0, -1, -0.5, total - 1, total // 4, None, "n/a", str(total)]
+        glitches = [0, -1, -0.5, total - 1, total // 4, total + 2**32, None, "n/a", str(total)]
         message = {
             "id": number,
             "at": at,
@@ -75,33 +75,53 @@ def growths(readings, max_per_hour=math.inf):
     def is_possible(start, end):
         return 0 <= end[1] - start[1] <= max_per_hour * max(Fraction(end[0] - start[0], HOUR_S), 1)
 
-    mark = old_mark = None
-    run, added, level_start = [], [], 0
-    for time, v in readings:
-        mark, rested = mark or (time, v), 0
+    def is_jump(rise: Fraction, step: Fraction) -> bool:
+        fastest = max(speeds, default=0)
+        return max_per_hour == math.inf and 0 < 100 * step < rise and rise / seconds > 100 * fastest
+
+    mark = old_mark = jump = previous_time = None
+    run, rises, added, speeds, level_start = [], 0, [], [], 0
+    for index, (time, v) in enumerate(readings):
+        mark, first = mark or (time, v), len(added)
+        seconds, previous_time = max(time - (previous_time or time), 1), time
         is_coarse = mark[1] <= 1000 * min(filter(None, added), default=0)
         if is_coarse and run and run[0][1] == 0 and time - run[-1][0] >= 3 * HOUR_S and run[-1][1] < mark[1]:
-            old_mark, level_start, mark, rested, run = mark[1], len(added), run[-1], run[-1][1], []
-            added.append(rested)
-        regrowth = sum(added[level_start:])
+            added.append(run[-1][1])
+            speeds.append(run[-1][1] / max(run[-1][0] - mark[0], 1))
+            old_mark, level_start, mark, run, jump = mark[1], first, run[-1], [], None
+        if jump is not None and v >= mark[1]:
+            if v - mark[1] > (jump - mark[1]) / 2 > 0:
+                added.append(jump - mark[1])
+                speeds.append(added[-1] / seconds)
+                mark, run = (time, jump), []
+            jump = None
+        regrowth, largest = sum(added[level_start:]), max(added, default=0)
         if old_mark is not None and v >= old_mark:
             is_glitch = v - mark[1] > 10 * max(regrowth, v - old_mark)
             mark, old_mark = (mark[0], min(v, old_mark + regrowth)) if is_glitch else mark, None
-        if not run or v != run[-1][1]:
-            run = [*run, (time, v)] if run and is_possible(run[-1], (time, v)) else [(time, v)]
+        if is_jump(v - mark[1], largest or max(mark[1], 1) * (index > 1)):
+            jump = v
+            yield sum(added[first:])
+            continue
+        if not run or not is_possible(run[-1], (time, v)):
+            run, rises = [(time, v)], 0
+        elif v > run[-1][1]:
+            rises += rises < 2 or not is_jump(v - run[-1][1], max(largest, run[-1][1] - run[0][1]))
+            run.append((time, v))
         if is_possible(mark, (time, v)):
             growth = v - mark[1]
         elif v < mark[1] <= 10 * min(filter(None, added), default=0):
             growth = v
-        elif len(run) == 4:
+        elif rises == 3:
             growth = v if run[0][1] <= 10 * (v - run[0][1]) else v - run[0][1]
             old_mark, level_start = mark[1], len(added)
         else:
-            yield rested
+            yield sum(added[first:])
             continue
-        mark, run = mark if v == mark[1] else (time, v), []
+        mark, run, jump = mark if v == mark[1] else (time, v), [], None
         added.append(growth)
-        yield rested + growth
+        speeds.append(growth / seconds)
+        yield sum(added[first:])
 
 
 def total_of(growth):
@@ -110,15 +130,15 @@ def total_of(growth):
 
 
 def generate_meters(rng):
-    """Returns days of readings in time order, with spikes, corrections, resets and replayed readings."""
-    at, totals, messages = START_S, [[rng.choice([0, 20000, 2**63 - 5000])] for _ in range(KEYS)], []
+    """Returns days of readings in time order, with spikes, jumps, corrections, resets and replayed readings."""
+    at, totals, messages = START_S, [[rng.choice([0, 20000, 2**63 - 10**7])] for _ in range(KEYS)], []
     for index in range(400):
         at, key = at + rng.choice([1, 300, 300, 900, HOUR_S, 3 * HOUR_S]), rng.randrange(KEYS)
         total = totals[key][-1] + rng.choice([0, 1, 3, 3, 40, 41])
         if rng.random() < 0.08:
-            total = rng.choice([0, 0, total // 3, max(total - 90, 0), total + 900, *totals[key][-9:]])
+            total = rng.choice([0, 0, total // 3, max(total - 90, 0), total + 900, total + 10**5, *totals[key][-9:]])
         totals[key].append(total)
-        glitches = [0, -1, total + 500, total + 2**32, total // 4, str(total)]
+        glitches = [0, -1, total + 500, total + 2**32, total + 10**6, 9000, total // 4, str(total)]
         reading = rng.choice(glitches) if rng.random() < 0.12 else total
         messages.append({"id": index, "at": at, "s": at, "k": key, "n": reading})
     return messages
@@ -213,8 +233,9 @@ def window_result(placed, keep, start, now):
     values = held_seconds(placed, lambda fields: number(fields.get("v")), keep, start, now)
     flags = held_seconds(placed, lambda fields: fields.get("on"), keep, start, now)
     highs = held_seconds(placed, is_high, keep, start, now)
-    readings = [(item[1], v) for item, v in zip(placed, newer_readings(placed, counter_reading)) if v is not None]
-    grown = [growth for (at, _), growth in zip(readings, growths(readings)) if at >= start]
+    usable = [(item, v) for item, v in zip(placed, newer_readings(placed, counter_reading)) if v is not None]
+    readings, positions = [(item[0].time, v) for item, v in usable], [item[1] for item, _ in usable]
+    grown = [growth for at, growth in zip(positions, growths(readings)) if at >= start]
     if not (inside or values or flags or grown):
         return None
     result = {"n": len(inside)}
@@ -226,7 +247,7 @@ def window_result(placed, keep, start, now):
         result["high"] = 1000 * sum(highs)
     if flags:
         result |= {"ms": 1000 * sum(flags), "duty": sum(flags) / len(flags)}
-    limited = [growth for (at, _), growth in zip(readings, growths(readings, 40)) if at >= start]
+    limited = [growth for at, growth in zip(positions, growths(readings, 40)) if at >= start]
     if grown or (inside and readings):
         result |= {"used": total_of(grown), "limited": total_of(limited)}
     return result
@@ -332,7 +353,7 @@ FINAL_PAIRS = [
 # ---- Comparison ----
 def simulate(binary, streams, messages, is_event_time, flags):
     """Returns the outputs of each stream."""
-    time = f", time: s * 1000, allowed_lateness: {LATENESS_S}s" if is_event_time else ""
+    time = f", time: s * 1000, allowed_lateness: {LATENESS_S}s, idle: null" if is_event_time else ""
     with tempfile.NamedTemporaryFile("w", suffix=".vpl") as program:
         program.write(f'stream In = E.from(mq, topic: "t"{time})\n')
         program.writelines(f"stream S{i} = {text}\n" for i, text in enumerate(streams))

@@ -12,14 +12,17 @@ checks insert messages without readings, and delay the messages of one device.
 import argparse
 import dataclasses
 import datetime
+import functools
 import json
 import math
 import operator
 import pathlib
 import random
+import re
 import subprocess
 import sys
 import tempfile
+from typing import Callable, Iterator, Optional
 
 TIMEOUT_S = 600  # Only guards against hangs.
 START_S = 1_800_000_000
@@ -28,6 +31,7 @@ RULES_PER_PROGRAM, EVENTS = 12, 120
 DEVICES, EXPECTED = ["a", "b", "7"], ["a", "7", "never"]
 COMPARISONS = {">": operator.gt, "<": operator.lt, ">=": operator.ge, "==": operator.eq, "!=": operator.ne}
 FUNCTIONS = "fn above(x, limit):\n    if x > limit:\n        return true\n    return false\n"
+FUNCTIONS += "fn one_of(x, y):\n    x or y\nfn neither(x, y):\n    return not one_of(y, x)\n"
 
 
 # ---- Conditions, as pairs of VPL text and a function that returns True, False or None ----
@@ -54,6 +58,98 @@ def either(a, b):
     return True if a or b else None if None in (a, b) else False
 
 
+def both(a, b):
+    return negate(either(negate(a), negate(b)))
+
+
+@dataclasses.dataclass(eq=False)
+class Condition:
+    """A tree of `and` and `or` whose negations are in its leaves. `fields` has each field as often as it is read."""
+
+    fields: list[str]
+    test: Optional[Callable] = None
+    is_or: bool = False
+    operands: tuple["Condition", ...] = ()
+
+    def __call__(self, *inputs: object) -> Optional[bool]:
+        return self.test(*inputs) if self.test else self.combine([operand(*inputs) for operand in self.operands])
+
+    def combine(self, truths: list[Optional[bool]]) -> Optional[bool]:
+        return functools.reduce(either if self.is_or else both, truths)
+
+    def negated(self) -> "Condition":
+        if self.test:
+            return Condition(self.fields, lambda *inputs: negate(self(*inputs)))
+        return chain(not self.is_or, *(operand.negated() for operand in self.operands))
+
+    def alternatives(self) -> Iterator["Condition"]:
+        """Yields the operands of each `or`."""
+        for operand in self.operands:
+            yield from [operand] * self.is_or
+            yield from operand.alternatives()
+
+
+def leaf(text: str, test: Callable) -> Condition:
+    return Condition(sorted(re.findall(r"\b[tu]\b", text)), test)
+
+
+def chain(is_or: bool, *operands: Condition) -> Condition:
+    flat = [inner for o in operands for inner in (o.operands if o.operands and o.is_or == is_or else [o])]
+    return Condition(sorted(field for o in flat for field in o.fields), None, is_or, tuple(flat))
+
+
+class Causes:
+    """The operands of one condition that were true for one key, and have not been false since."""
+
+    def __init__(self, condition: Condition, optional_fields: Optional[list[list[str]]] = None) -> None:
+        self.condition, self.causes = condition, set()
+        self.optional = {o for o in condition.alternatives() if optional_fields is None or o.fields in optional_fields}
+
+    def judge(self, node: Condition, inputs: tuple) -> Optional[bool]:
+        if node.test:
+            return node(*inputs)
+        truths = {operand: self.judge(operand, inputs) for operand in node.operands}
+        if self.causes & truths.keys():
+            truths |= {o: False for o in truths if truths[o] is None and o in self.optional - self.causes}
+        self.causes |= {o for o in truths if truths[o]} & self.optional
+        self.causes -= {o for o in truths if truths[o] is False}
+        return node.combine(list(truths.values()))
+
+    def test(self, *inputs: object) -> Optional[bool]:
+        truth = self.judge(self.condition, inputs) if self.causes or self.condition(*inputs) else self.condition(*inputs)
+        if truth is False:
+            self.causes.clear()
+        return truth
+
+
+class Tests:
+    """Evaluates the conditions and the held parts of a rule for one key. `stays` is the negation of `clear`."""
+
+    def __init__(self, rule: "Rule") -> None:
+        parts = {text: part for text, part in rule.parts.items() if isinstance(part, Condition)}
+        of_when = [rule.when, *(part for text, part in parts.items() if text not in rule.clear_parts)]
+        fields = [o.fields for condition in of_when for o in condition.alternatives() if o.fields]
+        self.rule, self.when = rule, Causes(rule.when)
+        self.stays = rule.clear and Causes(chain(False, rule.clear, leaf("true", lambda *_: True)).negated(), fields)
+        self.parts = {
+            text: Causes(part.negated(), fields) if text in rule.clear_parts else Causes(part)
+            for text, part in parts.items()
+        }
+
+    def read_part(self, text: str, event: dict) -> object:
+        value = self.parts[text].test(event) if text in self.parts else self.rule.parts[text](event)
+        return negate(value) if text in self.parts and text in self.rule.clear_parts else value
+
+    def leaves(self, is_active: bool, *inputs: object) -> Optional[bool]:
+        """True if the condition holds that leads out of the key's state."""
+        when = stays = self.when.test(*inputs)
+        if self.stays and (is_active or when or when is None and self.stays.causes):
+            stays = self.stays.test(*inputs)
+        elif self.stays:
+            self.stays.causes.clear()
+        return when if not is_active else False if when else negate(stays)
+
+
 def simple_condition(rng):
     field, symbol, limit = rng.choice("tu"), rng.choice(list(COMPARISONS)), rng.randint(2, 7)
     test = COMPARISONS[symbol]
@@ -71,17 +167,27 @@ def simple_condition(rng):
 
 
 def condition(rng, depth=0):
-    if depth == 2 or rng.random() < 0.55:
-        return simple_condition(rng)
+    if depth == 2 or rng.random() < 0.4 + 0.2 * depth:
+        text, test = simple_condition(rng)
+        return text, leaf(text, test)
     (x, f), (y, g), (z, h) = (condition(rng, depth + 1) for _ in range(3))
+    choice = f"if {x} then ({y}) else ({z})"
     return rng.choice(
         [
-            (f"not ({x})", lambda e: negate(f(e))),
-            (f"({x}) or ({y})", lambda e: either(f(e), g(e))),
-            (f"({x}) and ({y})", lambda e: negate(either(negate(f(e)), negate(g(e))))),
-            (f"if {x} then ({y}) else ({z})", lambda e: None if f(e) is None else g(e) if f(e) else h(e)),
+            (f"not ({x})", f.negated()),
+            (f"({x}) or ({y})", chain(True, f, g)),
+            (f"({x}) or ({y}) or ({z})", chain(True, f, g, h)),
+            (f"({x}) and ({y})", chain(False, f, g)),
+            (f"not (({x}) and ({y}))", chain(False, f, g).negated()),
+            (f"one_of({x}, {y})", chain(True, f, g)),
+            (f"neither({x}, {y})", chain(True, f, g).negated()),
+            (choice, leaf(choice, lambda e: None if f(e) is None else g(e) if f(e) else h(e))),
         ]
     )
+
+
+def threshold(field: str, symbol: str, limit: int) -> Condition:
+    return leaf(field, lambda e: compare(COMPARISONS[symbol], e.get(field), limit))
 
 
 # ---- Rules ----
@@ -96,6 +202,7 @@ class Rule:
     repeat_s: int = 0
     expects: bool = False
     parts: dict = dataclasses.field(default_factory=dict)  # The held parts, as functions of an event.
+    clear_parts: set = dataclasses.field(default_factory=set)  # The parts that only `clear` has.
 
 
 def random_rule(rng):
@@ -103,6 +210,9 @@ def random_rule(rng):
     if rule.form == "condition":
         rule.raise_s, rule.clear_s = rng.choice([0, 3, 10]), rng.choice([0, 4, 10])
         (when, rule.when), (clear, test) = condition(rng), condition(rng)
+        if rng.random() < 0.2:  # A deadband for each field.
+            when, rule.when = "t > 6 or u > 6", chain(True, threshold("t", ">", 6), threshold("u", ">", 6))
+            clear, test = "t < 4 and u < 4", chain(False, threshold("t", "<", 4), threshold("u", "<", 4))
         rule.text = f"when: {when}, for: {rule.raise_s}s, clear_for: {rule.clear_s}s"
         if rng.random() < 0.5 and clear != when:
             # `and true` hides overlapping thresholds from the compiler, which would refuse them.
@@ -122,7 +232,7 @@ class Machine:
 
     def __init__(self, rule):
         self.rule, self.state, self.outputs = rule, "normal", []
-        self.entered = self.since = self.last_output = self.label = self.stored = None
+        self.entered = self.since = self.last_output = self.label = self.stored = self.tests = None
 
     def emit(self, now, transition):
         if transition == "raised":
@@ -143,12 +253,11 @@ class Machine:
         self.state, self.entered = state, now
 
     def on_condition(self, now, event):
-        when = self.rule.when(event)
-        if self.state in ("normal", "pending"):
-            test, resting, leaving = when, "normal", "pending"
-        else:
-            test = False if when else self.rule.clear(event) if self.rule.clear else negate(when)
-            resting, leaving = "active", "clearing"
+        if self.state == "normal":
+            self.tests = Tests(self.rule)
+        is_active = self.state in ("active", "clearing")
+        test = self.tests.leaves(is_active, event)
+        resting, leaving = ("active", "clearing") if is_active else ("normal", "pending")
         if test is None:
             return
         self.stored = event["n"]
@@ -183,12 +292,12 @@ def expected_outputs(rule, events, first_s):
 
 # ---- Histories ----
 def random_events(rng):
-    events, now = [], START_S
+    events, now, present = [], START_S, rng.choice([0.9, 0.6])
     for n in range(EVENTS):
         event = {"id": rng.choice(DEVICES), "n": n, "ts": now}
         for field in "tu":
             value = rng.randint(0, 9)
-            if rng.random() < 0.9:
+            if rng.random() < present:
                 event[field] = rng.choice([value] * 7 + [str(value), None, rng.choice(["n/a", [1]])])
         events.append(event)
         now += rng.choice([0, 1, 1, 1, 2, 3, 5, 14])
@@ -206,7 +315,7 @@ def seconds(text):
 
 
 def simulate(perun, folder, rules, events, is_event_time, flags):
-    time = f', time: ts, time_unit: "s", allowed_lateness: {LATENESS_S}s' * is_event_time
+    time = f', time: ts, time_unit: "s", allowed_lateness: {LATENESS_S}s, idle: null' * is_event_time
     program = f'{FUNCTIONS}table Assets = csv("assets.csv")\nstream In = E.from(mq, topic: "d/+"{time})\n'
     for i, rule in enumerate(rules):
         program += f"stream A{i} = In.partition_by(topic(1)).alarm({rule.text})\n"
@@ -257,10 +366,6 @@ fn is_shift():
 """
 
 
-def both(a, b):
-    return negate(either(negate(a), negate(b)))
-
-
 def above(a, b):
     return compare(operator.gt, a, b)
 
@@ -268,28 +373,36 @@ def above(a, b):
 def row_condition(rng, parts):
     """Returns VPL text and a function of the held parts, the rows and the time. Adds the parts that it holds."""
     text, test = condition(rng, depth=1)
+    part = leaf(text, lambda held, row, now: held.get(text))
+    is_on = leaf("Row.on", lambda held, row, now: row.get("on"))
+
+    def over(name: str, limit: Callable) -> Condition:
+        return leaf(name, lambda held, row, now: above(held.get(name), limit(row, now)))
+
+    highs = [over(field, lambda row, now: row.get("max")) for field in "tu"]
     options = [
-        (f"({text}) and Row.on", text, lambda v, row, now: both(v, row.get("on"))),
-        (f"Row.on or ({text})", text, lambda v, row, now: either(v, row.get("on"))),
-        (f"({text}) and is_shift()", text, lambda v, row, now: both(v, now // 60 % 6 < 3)),
-        ("t > Row.max", "t", lambda v, row, now: above(v, row.get("max"))),
-        ("above(t + 0, Row.max ?? 5)", "t + 0", lambda v, row, now: above(v, row.get("max") or 5)),
-        ("t > Row.max + Site.extra", "t", lambda v, row, now: above(v, add(row.get("max"), row.get("extra")))),
-        ("t > minute_of(now()) % 10", "t", lambda v, row, now: above(v, now // 60 % 10)),
-        ("over(Row.max)", "u", lambda v, row, now: above(v, row.get("max"))),
+        (f"({text}) and Row.on", [text], chain(False, part, is_on)),
+        (f"Row.on or ({text})", [text], chain(True, is_on, part)),
+        (f"({text}) and is_shift()", [text], chain(False, part, leaf("", lambda held, row, now: now // 60 % 6 < 3))),
+        ("t > Row.max", "t", highs[0]),
+        ("t > Row.max or u > Row.max", "tu", chain(True, *highs)),
+        ("neither(t > Row.max, u > Row.max)", "tu", chain(True, *highs).negated()),
+        ("above(t + 0, Row.max ?? 5)", ["t + 0"], over("t + 0", lambda row, now: row.get("max") or 5)),
+        ("t > Row.max + Site.extra", "t", over("t", lambda row, now: add(row.get("max"), row.get("extra")))),
+        ("t > minute_of(now()) % 10", "t", over("t", lambda row, now: now // 60 % 10)),
+        ("over(Row.max)", "u", highs[1]),
     ]
-    whole, part, rest = rng.choice(options)
-    parts[part] = {"t": lambda e: e.get("t"), "u": lambda e: e.get("u"), "t + 0": lambda e: number(e.get("t"))}.get(
-        part, test
-    )
-    return whole, lambda held, row, now: rest(held.get(part), row, now)
+    whole, names, result = rng.choice(options)
+    readers = {"t": lambda e: e.get("t"), "u": lambda e: e.get("u"), "t + 0": lambda e: number(e.get("t"))}
+    for name in names:
+        parts.setdefault(name, readers.get(name, test))
+    return whole, result
 
 
 def random_row_rule(rng):
     rule = Rule("condition", repeat_s=rng.choice([0, 0, 140]))
     if rng.random() < 0.25:
-        when, test = condition(rng)
-        rule.when = lambda event, row, now: test(event)
+        when, rule.when = condition(rng)
         delays = [0, 100, 300]
     else:
         when, rule.when = row_condition(rng, rule.parts)
@@ -298,7 +411,9 @@ def random_row_rule(rng):
     raise_text, clear_text = (f"{d}s" if isinstance(d, int) else d for d in (rule.raise_s, rule.clear_s))
     rule.text = f"when: {when}, for: {raise_text}, clear_for: {clear_text}"
     if rule.parts and rng.random() < 0.3:
+        when_parts = set(rule.parts)
         clear, rule.clear = row_condition(rng, rule.parts)
+        rule.clear_parts = set(rule.parts) - when_parts
         rule.text += f", clear: ({clear}) and true"
     rule.text += f", repeat: {rule.repeat_s}s" * bool(rule.repeat_s)
     return rule
@@ -313,7 +428,7 @@ class Key:
         self.held, self.delays, self.row = {}, [None, None], {}
         self.is_active, self.start, self.stored = False, None, None
         self.clock = self.rejoin = self.last_output = -math.inf
-        self.lag = 0
+        self.lag, self.tests = 0, Tests(rule)
 
     def versions(self):
         followed = [name for name in self.ids if name + "." in self.rule.text]
@@ -339,10 +454,9 @@ class Key:
         for i, delay in enumerate((self.rule.raise_s, self.rule.clear_s)):
             if isinstance(delay, int) or self.row.get("wait") is not None:
                 self.delays[i] = delay if isinstance(delay, int) else self.row["wait"] * 20
-        leaves = when = self.rule.when(values, self.row, self.clock)
-        if self.is_active:
-            leaves = False if when else (self.rule.clear or self.rule.when)(values, self.row, self.clock)
-            leaves = leaves if when or self.rule.clear else negate(leaves)
+        if not (self.rule.parts or self.is_active or self.start is not None):
+            self.tests = Tests(self.rule)
+        leaves = self.tests.leaves(self.is_active, *((values, self.row, self.clock) if self.rule.parts else [values]))
         if leaves is not None:
             self.start = None if not leaves else self.clock if self.start is None else self.start
         return leaves
@@ -374,9 +488,10 @@ class Key:
         self.start = None if self.start is None else min(self.start, self.clock)
         if "site" in event:
             self.ids["Site"] = event["site"]
-        known = {part: value for part, read in self.rule.parts.items() if (value := read(event)) is not None}
-        if number(known.get("t")) is None and number(self.held.get("t")) is not None:
-            known.pop("t", None)
+        known = {part: value for part in self.rule.parts if (value := self.tests.read_part(part, event)) is not None}
+        for field in "tu":
+            if number(known.get(field)) is None and number(self.held.get(field)) is not None:
+                known.pop(field, None)
         self.held |= known
         leaves = self.test(self.held if self.rule.parts else event)
         if known or self.stored is None if self.rule.parts else leaves is not None:
@@ -441,7 +556,7 @@ def model_outputs(rule, inputs, is_event_time):
 
 
 def simulate_rows(perun, folder, rules, inputs, is_event_time, flags=()):
-    time = ', time: ts, time_unit: "s"' * is_event_time
+    time = ', time: ts, time_unit: "s", idle: null' * is_event_time
     sources = {"Row": "Row/+", "Sites": "Site/+", "In": "d/+", "Tick": "tick"}
     program = FUNCTIONS + ROW_FUNCTIONS
     program += "".join(f'stream {name} = {name}0.from(mq, topic: "{t}"{time})\n' for name, t in sources.items())

@@ -354,7 +354,7 @@ static const struct {
     {"perun_operator_unknown_total", "Events that were skipped because an alarm condition or a payload was null"},
     {"perun_operator_counter_drops_total", "Counter readings that were below the highest accepted reading"},
     {"perun_operator_expired_total", "Held values other than zero that expired because their key was silent"},
-    {"perun_operator_impossible_rises_total", "Counter readings that rose faster than max_per_hour"},
+    {"perun_operator_impossible_rises_total", "Counter readings that were spikes or exceeded max_per_hour"},
 };
 static void export_operator(struct host *host, const struct runner *runner, const struct pipeline_operator *operator)
 {

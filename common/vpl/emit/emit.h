@@ -37,6 +37,17 @@ struct emitted_table { /* A lookup table and the columns that expressions read f
     LIST_OF(uint64_t) ids; /* The distinct values of program_lookup.id so far. */
 };
 
+struct inlined_call { /* A call that is replaced by the only expression of its function. */
+    const struct expr *expr;
+    const struct inlined_call *outer; /* The call whose function contains `expr`, or NULL. */
+};
+/* Returns the argument if `expr` is a parameter of the called function, and otherwise NULL. `call` may be NULL. */
+static inline struct expr *inlined_argument(const struct inlined_call *call, const struct expr *expr)
+{
+    bool is_parameter = call != NULL && expr->kind == EXPR_NAME && expr->resolved == RESOLVED_LOCAL;
+    return is_parameter ? call->expr->operands.items[expr->index] : NULL;
+}
+
 struct emitter {
     struct front *front; /* The lists below grow in front->arena and are copied into the program at the end. */
     const struct ast *ast;
@@ -56,6 +67,7 @@ struct emitter {
     struct map type_ids;
     LIST_OF(struct program_subexpr) subexprs; /* Subexpressions of the global initializer being emitted. */
     struct path_set *reads; /* Paths read by the current stream or function. NULL while emitting globals. */
+    const struct inlined_call *inlined; /* Supplies the parameters in the current expression, or is NULL. */
     /* Paths read by the current stream. Differs from `reads` while that collects the reads of a match or joined
      * event. */
     struct path_set *own_reads;
@@ -144,10 +156,13 @@ void emit_looked_up(struct emitter *e, const struct text *segments, uint32_t cou
 struct program_table *emit_table_of(struct emitter *e, struct text name);
 void emit_tables(struct emitter *e); /* Completes the tables after all streams have been emitted. */
 
-/* ---- Alarms (emit_alarm.c and emit_alarm_terms.c) ---- */
+/* ---- Alarms (emit_alarm.c, emit_alarm_causes.c and emit_alarm_terms.c) ---- */
 /* Emits the conditions and durations of an alarm, and sets the members of *out that describe their held parts. */
 void emit_alarm_tests(struct emitter *e, const struct alarm_decl *decl, struct program_code *when,
                       struct program_alarm *out);
+/* Sets the causes in *out and in the held parts. `test_reads` receives the fields that are read outside those parts. */
+void emit_alarm_causes(struct emitter *e, const struct alarm_decl *decl, struct program_held *held,
+                       struct path_set *test_reads, struct program_alarm *out);
 /* Sets the members of *out that explain the alarm. Call it after emit_alarm_tests(). */
 void emit_alarm_terms(struct emitter *e, const struct op *op, struct program_alarm *out);
 
