@@ -41,6 +41,7 @@ class Generator:
         self.reads_window = False  # The current stream may read the events of a window.
         self.lateness_ms = None
         self.delay_ms_max = 15000
+        self.omits_idle = False  # No operator may wait for a time, and a silence releases the waiting events.
 
     def pick(self, *choices):
         return self.random.choice(choices)
@@ -152,7 +153,9 @@ class Generator:
             return []
         self.has_sources = True
         self.lateness_ms = self.pick(None, None, 0, 1000, 10000)
+        self.omits_idle = bool(self.lateness_ms) and "recall" in self.only and self.random.random() < 0.3
         time = "" if self.lateness_ms is None else ", time: ts, allowed_lateness: %dms" % self.lateness_ms
+        time += ", idle: null" * (time != "" and not self.omits_idle)
         # Each source gets a reader, because a source that feeds only lookup tables does not move the watermark.
         return ['connector Mq = mqtt(host: "h")'] + [
             'stream From%s = %s.from(Mq, topic: "t"%s).where(w < 0)' % (t, t, time) for t in TYPES[:2]
@@ -161,11 +164,11 @@ class Generator:
     def program(self):
         streams = self.sources()
         for i in range(self.random.randrange(1, 4)):
-            kind = self.random.choice(self.only)
+            kind = "recall" if self.omits_idle else self.random.choice(self.only)
             # The reference does not decide which events are late for a join or sequence. late_events.vpl covers that.
             if kind not in ("window", "recall", "lookup") and self.lateness_ms is not None:
                 self.delay_ms_max = self.lateness_ms
-            source = self.pick(*TYPES[:2] * 2, "EachA", *["S%d" % j for j in range(i)])
+            source = self.pick(*TYPES[:2] * 2, "High" if self.omits_idle else "EachA", *["S%d" % j for j in range(i)])
             self.reads_window = source[0] == "S" and any(".window" in s and ".aggregate" not in s for s in streams)
             source += ".partition_by()" * (source not in TYPES)
             streams.append("stream S%d = %s" % (i, getattr(self, "make_" + kind)(source)))
@@ -199,17 +202,16 @@ class Generator:
             ".changed(%s)" % self.pick("", "v", "k, s", "v > 3"),
             ".select(v, k).changed(%s)" % self.pick("", "by: 2"),
             ".changed(%s)" % self.pick("w, by: 5", "w, by: 0.5", "v, by: 0.1", "v, by: 1.3"),
-            ".changed(s, every: %s)" % d,
-            ".debounce(%s)" % d,
-            ".throttle(%s)" % d,
         ]
+        if not self.omits_idle:
+            steps += [".changed(s, every: %s)" % d, ".debounce(%s)" % d, ".throttle(%s)" % d]
         return (
             source
             + "".join(
                 self.maybe(".partition_by(%s)" % self.pick("k", "s", ""), 0.4) + self.random.choice(steps)
                 for _ in range(self.random.randrange(1, 4))
             )
-            + self.maybe(self.windowed(), 0.3)
+            + self.maybe(self.windowed(), 0 if self.omits_idle else 0.3)
         )
 
     # ---- Joins and lookups ----
@@ -227,7 +229,8 @@ class Generator:
         ]
         text = "join(%s%s)" % (", ".join(sides), self.maybe("?", 0.4 if len(sides) == 2 else 0))
         text += ".on(%s)" % " and ".join(conditions) if conditions else ""
-        text += self.maybe(".window(%ds)" % self.pick(1, 5, 20))
+        window = self.maybe(".window(%ds)" % self.pick(1, 5, 20))
+        text += window or ".window(1m)" * any(side.split()[-1] in TYPES for side in sides)
         part = self.random.choice(names)
         return text + self.pick(
             "",

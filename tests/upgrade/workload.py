@@ -26,6 +26,9 @@ RULES = {
     "dip": timed(
         "dip", "mq", ".where(seq % 16 < 12).window(8h).aggregate(n: count()).alarm(when: n < 6)", "[transition, n]"
     ),
+    # The previous release never clears this alarm. A standby that did would diverge from such a primary.
+    "either": 'stream S = E.from(second, topic: "in/x").alarm(when: seq % 2 == 0 or smoke)'
+    '.to(second, topic: "out/either", qos: 2, payload: seq)',
     "neighbor": rule("neighbor", source="second", sink="second"),
     "null_ids": timed(
         "null_ids",
@@ -94,3 +97,6 @@ class Traffic(Site):
         self.stop()
         for name, expected in oracle(self.count).items():
             self.expect(name, expected)
+        wait_until(lambda: self.results["either"][-1] == self.count - 1, what="the last transition")
+        first, upgraded, *_ = self.results["either"]
+        assert self.results["either"] == [first, *range(upgraded, self.count)] and first == 0 and upgraded > 1

@@ -1,4 +1,4 @@
-/* Finds active alarms that cannot clear, such as `water_leak or smoke` for a device that never sends `smoke`.
+/* Finds active alarms that cannot clear, such as `door_open and armed` for a device that has stopped sending `armed`.
  *
  * A key is stuck after LIMIT_BLIND_EVENTS consecutive events that had some fields of the clearing condition, but left
  * it unknown. Events without any of these fields, such as battery reports, are ignored. The results are not part of the

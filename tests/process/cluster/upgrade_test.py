@@ -52,6 +52,16 @@ def test_a_checkpoint_gives_the_results_of_an_uninterrupted_run(program):
     assert by_stream(found) == expected
 
 
+@pytest.mark.parametrize("release", ["0.5.1", "0.6.0"])
+def test_a_simulation_from_a_checkpoint_has_the_current_results(release):
+    """A message whose `type` is the name of a stream was dropped by these releases."""
+    program = ROOT / f"tests/upgrade/{release}/checkpoints/processing_time.vpl"
+    start, events = program.with_suffix(".evt").read_text().removeprefix("# ").split("\n", 1)
+    events = events.replace('>in {', '>in {"type": "Running", ')
+    found = simulate(program, events, start, "--state", program.with_suffix(".checkpoint.json"))
+    assert by_stream(found)["Running"] == by_stream(program.with_suffix(".out").read_text().splitlines())["Running"] != []
+
+
 def test_the_checkpoints_cover_every_aggregate_operator_and_window_kind():
     def find(pattern, name):
         found = re.findall(pattern, (ROOT / "common/vpl" / name).read_text(), re.MULTILINE)
@@ -114,6 +124,21 @@ def check_continues_from_backup(api, broker, scenario):
     wait_until(release, 60, "the restored pipelines")
     resume_paused_rule(api, client, scenario)
     client.publish(scenario["after"])
+    client.wait_for(expected)
+    check_outputs({topic: found for topic, found in client.close().items() if topic in expected}, expected)
+
+
+def check_current_results(client):
+    """The rules of plant.py have replayed their journals. A later `or` alarm clears, and a later spike is not growth."""
+    last, used = max(client.outputs["out/counter"])
+    changes = [(90, 1), (10, 2**32), (10, 3)]
+    fields = [{"n": last + i, "k": "new", "a": a, "meter": 5000 + last + up} for i, (a, up) in enumerate(changes, 1)]
+    expected = {
+        "out/or_alarm": [[last + 1, "raised"], [last + 2, "cleared"]],
+        "out/counter": [[last + 1, used + 1], [last + 2, used + 1], [last + 3, used + 3]],
+    }
+    client.outputs.clear()
+    client.publish(stopped_cluster.encode(("plant", message) for message in fields))
     client.wait_for(expected)
     check_outputs({topic: found for topic, found in client.close().items() if topic in expected}, expected)
 
@@ -186,6 +211,21 @@ def test_a_site_continues_in_place(tmp_path, archive):
             check_opened_in_place(site.api, scenario, [tmp_path / "site/.perun/coordinator"], site.machines[1].lines)
 
         check_site_continues(site, broker, scenario, sessions, check_running)
+
+
+@for_each(SITES, having="paused_rule")
+def test_a_journal_repeats_no_result_and_later_inputs_get_the_current_results(tmp_path, archive):
+    scenario = scenario_of(archive)
+    expected = {topic: scenario["expected"][topic] for topic in ("out/or_alarm", "out/counter")}
+    unpack(archive, tmp_path)
+    restamp_votes(tmp_path)
+    with stopped_site(tmp_path) as (site, broker):
+        client = Client([broker])
+        client.publish(scenario["queued"] + scenario["after"])
+        site.run(1, "perun run site")
+        client.wait_for(expected)
+        check_outputs({topic: sorted(client.outputs[topic]) for topic in expected}, expected)
+        check_current_results(client)
 
 
 @for_each(SITES)

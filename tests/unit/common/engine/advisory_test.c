@@ -148,7 +148,7 @@ static uint32_t count_failures(const struct scenario *scenarios, size_t count, c
 }
 
 #define CHECK_SCENARIOS(scenarios, time) CHECK_INT(count_failures(scenarios, ARRAY_COUNT(scenarios), time), 0)
-#define EVENT_TIME ", time: ts"
+#define EVENT_TIME ", time: ts, allowed_lateness: 0s, idle: null"
 #define SUM ".aggregate(s: sum(v))"
 #define TEN ".window(10s)" SUM
 #define ALARM ".alarm(when: v > 5).emit(t: transition)"

@@ -175,6 +175,7 @@ static const char *edit(struct twins *t, uint64_t at_s, const char *streams)
 #define EXPECT_EDIT(output, at_s, streams) CHECK_STR(edit(&t, at_s, streams), output)
 #define SOURCE(options) "stream A = E.from(M, topic: \"d/+\"" options ")"
 #define KEYED SOURCE("") ".partition_by(topic(1))"
+#define IN_ORDER ", allowed_lateness: 0s, idle: null"
 #define TIMED(options) SOURCE(", time: ts * 1000" options) ".partition_by(topic(1))"
 #define HOT "{\"t\":90}"
 #define COOL "{\"t\":70}"
@@ -254,7 +255,7 @@ TEST(the_silence_of_a_window_does_not_count_during_an_outage)
         OWNED(twins) t = {0};
         OWNED(text_builder) rule = {0};
         text_append_format(&rule, "%s.window(%s).aggregate(n: count()).alarm(when: n == 0)",
-                           i % 2 == 0 ? KEYED : TIMED(", idle: 1s"), windows[i / 2][0]);
+                           i % 2 == 0 ? KEYED : TIMED(", idle: 1s, allowed_lateness: 0s"), windows[i / 2][0]);
         twins_open(&t, rule.data);
         EXPECT("", SEND, 101, "d/a", AT(101, 0));
         EXPECT("", DOWN, 103);
@@ -380,7 +381,7 @@ TEST(the_first_empty_window_after_a_gap_clears_the_alarm)
 TEST(a_retained_message_does_not_end_a_gap)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED("") ".window(10s).aggregate(t: max(t)).alarm(when: t > 80)");
+    twins_open(&t, TIMED(IN_ORDER) ".window(10s).aggregate(t: max(t)).alarm(when: t > 80)");
     EXPECT("", SEND, 100, "d/a", AT(100, 70));
     EXPECT("", RESTORE, 1000);
     EXPECT("", RETAINED, 1000, "d/b", AT(150, 90));
@@ -422,7 +423,7 @@ TEST(a_retained_message_only_starts_the_first_timer_of_an_absence)
 TEST(an_old_event_never_clears_however_late_it_is)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED("") ".alarm(when: t > 80, for: 10s)");
+    twins_open(&t, TIMED(IN_ORDER) ".alarm(when: t > 80, for: 10s)");
     EXPECT("", SEND, 100, "d/a", AT(100, 90));
     EXPECT("a:raised@110 ", SEND, 9000, "d/b", AT(9000, 70));
     EXPECT("", RETAINED, 9001, "d/a", AT(50, 70));
@@ -433,7 +434,7 @@ TEST(an_old_event_never_clears_however_late_it_is)
 TEST(an_event_runs_the_timers_of_its_key_through_an_outage)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED("") ".alarm(when: t > 80, for: 60s)");
+    twins_open(&t, TIMED(IN_ORDER) ".alarm(when: t > 80, for: 60s)");
     EXPECT("", SEND, 100, "d/a", AT(100, 90));
     EXPECT("", DOWN, 110);
     EXPECT("", UP, 1000);
@@ -580,7 +581,7 @@ static int restore_damaged(struct twins *t, int64_t number, int64_t replacement)
 TEST(a_snapshot_with_an_impossible_lag_is_refused)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED("") ".alarm(when: t > 80, for: 60s)");
+    twins_open(&t, TIMED(IN_ORDER) ".alarm(when: t > 80, for: 60s)");
     EXPECT("", SEND, 9000, "d/b", AT(9000, 70));
     EXPECT("", SEND, 9000, "d/a", AT(100, 90));
     CHECK_INT(restore_damaged(&t, 8900000, 8900001), 0);
@@ -611,7 +612,7 @@ TEST(a_retained_message_that_cannot_clear_is_not_held)
 TEST(tests_of_the_clock_wait_for_the_end_of_an_outage_and_follow_a_clock_step)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, KEYED ".alarm(when: t > 80 and hour(now()) == 1)");
+    twins_open(&t, KEYED ".alarm(when: t > 80 and hour(now(), \"UTC\") == 1)");
     EXPECT("", SEND, 100, "d/a", HOT);
     EXPECT("", DOWN, 3000);
     EXPECT("", UP, 4010);
@@ -631,7 +632,7 @@ TEST(a_row_does_not_cancel_a_transition_that_an_outage_has_postponed)
         OWNED(twins) t = {0};
         OWNED(text_builder) source = {0};
         text_append_format(&source, "stream T = Row.from(M, topic: \"row/+\", time: ts * 1000)\n%s.alarm(%s)",
-                           TIMED("") ".lookup(T, id: topic(1))", cases[i][0]);
+                           TIMED(IN_ORDER) ".lookup(T, id: topic(1))", cases[i][0]);
         twins_open(&t, text_builder_cstr(&source));
         EXPECT("", SEND, 100, "row/a", "{\"id\":\"a\",\"max\":80,\"ts\":99}");
         EXPECT(cases[i][1], SEND, 100, "d/a", AT(100, 90));
@@ -646,7 +647,7 @@ TEST(a_row_does_not_cancel_a_transition_that_an_outage_has_postponed)
 TEST(the_clock_does_not_cancel_a_transition_that_an_outage_has_postponed)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED("") ".alarm(when: t > 80 and hour(now()) == 0, for: 5m)");
+    twins_open(&t, TIMED(IN_ORDER) ".alarm(when: t > 80 and hour(now(), \"UTC\") == 0, for: 5m)");
     EXPECT("", SEND, 100, "d/a", AT(100, 90));
     EXPECT("", DOWN, 110);
     EXPECT("", UP, 5000);
@@ -659,7 +660,7 @@ TEST(a_long_jump_of_the_clock_tests_only_its_last_month)
     for (int is_own_event = 0; is_own_event < 2; is_own_event++) {
         OWNED(twins) t = {0};
         /* Only the second of the two days is within a month of the last event. */
-        twins_open(&t, TIMED("") ".alarm(when: t > 80 and floor(to_int(now()) / 86400000.0) in [10, 3010])");
+        twins_open(&t, TIMED(IN_ORDER) ".alarm(when: t > 80 and floor(to_int(now()) / 86400000.0) in [10, 3010])");
         EXPECT("", SEND, 300000000, "d/b", AT(100, 70));
         if (is_own_event) EXPECT("", SEND, 300000000, "d/b", AT(261000000, 70));
         EXPECT("", SEND, 300000000, "d/a", AT(100, 90));
@@ -671,7 +672,7 @@ TEST(a_long_jump_of_the_clock_tests_only_its_last_month)
 TEST(the_keys_of_a_shared_row_are_tested_in_slices)
 {
     static const char *const programs[] = {ROWS KEYED ".lookup(T, id: 1).alarm(when: t > T.max)",
-                                           ROWS TIMED("") ".lookup(T, id: 1).alarm(when: t > T.max)"};
+                                           ROWS TIMED(IN_ORDER) ".lookup(T, id: 1).alarm(when: t > T.max)"};
     for (size_t i = 0; i < ARRAY_COUNT(programs); i++) {
         OWNED(twins) t = {.options.steps_per_advance = 100};
         uint32_t slices = 0;
@@ -734,9 +735,9 @@ TEST(another_clock_restarts_the_timers)
 TEST(a_buffered_event_is_unknown_after_an_edit_adds_prev)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED(", allowed_lateness: 10s") ".alarm(when: t > 80)");
+    twins_open(&t, TIMED(", allowed_lateness: 10s, idle: null") ".alarm(when: t > 80)");
     EXPECT("", SEND, 100, "d/a", AT(100, 90));
-    EXPECT_EDIT("", 101, TIMED(", allowed_lateness: 10s") ".alarm(when: t > prev(t))");
+    EXPECT_EDIT("", 101, TIMED(", allowed_lateness: 10s, idle: null") ".alarm(when: t > prev(t))");
     EXPECT("", SEND, 200, "d/a", AT(200, 90));
 }
 

@@ -9,7 +9,7 @@
 
 #define START_MS UINT64_C(1800000000000)
 #define KEEP ", keep: 10s"
-#define TIME ", time: ts"
+#define TIME ", time: ts, idle: null"
 
 /* Each topic has its own connection. */
 enum route { ROWS, EVENTS, SECOND_READER, UNRELATED, ROUTES };

@@ -134,6 +134,48 @@ TEST(a_stored_program_still_resets_an_item_with_null)
     rig_close(&rig);
 }
 
+/* Sends the payloads a minute apart, and returns the number of outputs that contain `wanted`. */
+static uint32_t count_outputs(struct rig *rig, const char *payloads, const char *wanted)
+{
+    uint32_t count = 0;
+    for (struct text rest = text_of(payloads), payload; rest.length > 0;) {
+        OWNED(text_builder) copy = {0};
+        (void)text_cut(rest, ' ', &payload, &rest);
+        text_append(&copy, payload);
+        (void)send_input(rig, 0, "in", text_builder_cstr(&copy));
+        pipeline_advance(rig->pipeline, rig->now_ms += 60000);
+        count += strstr(text_builder_cstr(&rig->output), wanted) != NULL;
+    }
+    return count;
+}
+
+TEST(the_legacy_results_apply_only_while_they_are_selected)
+{
+    static const struct {
+        const char *rule, *legacy, *current, *wanted;
+    } cases[] = {
+        {").alarm(when: a or b)", "{\"a\":true} {\"a\":false}", "{\"a\":false}", "cleared"},
+        {").aggregate(i: increase(n)).where(i < 99 and i > 2 or i == 1000001)",
+         "{\"n\":1} {\"n\":2} {\"n\":1000000} {\"n\":4}",
+         "{\"n\":1000001} {\"n\":99999999} {\"n\":1000002}", "\"i\""},
+        {").emit(a)", "{\"type\":\"S\",\"a\":1}", "{\"type\":\"S\",\"a\":1}", "\"a\":1"},
+        {").emit(a: data.a)", "{\"type\":\"E\",\"data\":{\"a\":1}}", "{\"type\":\"E\",\"data\":{\"a\":1}}", "\"a\":1"},
+        {", time: ts, allowed_lateness: 5s).changed(ts)", "{\"ts\":500} {\"ts\":500}", "{\"ts\":500}", "500"},
+    };
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        struct rig rig;
+        char source[256];
+        (void)snprintf(source, sizeof source, "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\"%s",
+                       cases[i].rule);
+        CHECK(rig_open(&rig, source));
+        pipeline_set_legacy(rig.pipeline, true);
+        CHECK_INT(count_outputs(&rig, cases[i].legacy, cases[i].wanted), 0);
+        pipeline_set_legacy(rig.pipeline, false);
+        CHECK_INT(count_outputs(&rig, cases[i].current, cases[i].wanted), 1);
+        rig_close(&rig);
+    }
+}
+
 TEST(an_output_over_the_payload_limit_is_dropped_and_counted)
 {
     struct rig rig;
@@ -442,7 +484,7 @@ TEST(clock_resets_if_an_update_resets_all_state)
     CHECK(rig_open(&rig, MQ "stream S = E.from(Mq, topic: \"in\").window(1m)"));
     rig.now_ms = 9000000;
     CHECK_STR(send_input(&rig, 0, "in", "{}"), "");
-    CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts, max_ahead: 400d).window(1m)"),
+    CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts, max_ahead: 400d, allowed_lateness: 0s, idle: null).window(1m)"),
               "the update changed S");
     CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":5}"), "");
     rig.now_ms = 9000000000;
@@ -453,7 +495,7 @@ TEST(clock_resets_if_an_update_resets_all_state)
     rig_close(&rig);
 }
 
-#define RARELY_MATCHING_STREAM MQ "stream A = E.from(Mq, topic: \"in\", time: ts).where(alarm).window(1m)\n"
+#define RARELY_MATCHING_STREAM MQ "stream A = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 0s, idle: null).where(alarm).window(1m)\n"
 
 TEST(clock_is_preserved_for_an_unchanged_stream_with_empty_state)
 {
@@ -588,7 +630,7 @@ TEST(operator_statistics_use_vpl_names)
         "stream A = E.window(5).aggregate(n: count()).first().limit(5).distinct().changed().debounce(1s).throttle(1s)\n"
         "stream B = E.aggregate(n: count()).where(n > prev(n)).lookup(A, n)\n"
         "stream C = E as a -> F as b .within(1m).emit(k: a.k)\n"
-        "stream D = join(E, F).on(E.k == F.k).emit(k: E.k)\n"
+        "stream D = join(E, F).on(E.k == F.k).window(1m).emit(k: E.k)\n"
         "stream T = timer(10s)"));
     for (uint32_t i = 0; i < pipeline_operators_count(rig.pipeline); i++)
         text_append_format(&words, " %s", pipeline_operator(rig.pipeline, i).name);
@@ -730,7 +772,7 @@ TEST(replicas_have_the_same_event_time)
     struct pipeline *replicas[2];
     CHECK(rig_open(&rig,
                    "connector Mq = mqtt(host: \"h\")\n"
-                   "stream S = E.from(Mq, topic: \"in\", time: ts).partition_by(dev).window(1s).aggregate(dev)\n"));
+                   "stream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 0s, idle: null).partition_by(dev).window(1s).aggregate(dev)\n"));
     for (uint32_t i = 0; i < 2; i++) {
         struct pipeline_options options = {
             .on_output = on_output, .self = &rig, .partition_key = "dev", .replica = i, .replicas = 2};
@@ -752,13 +794,13 @@ TEST(replicas_have_the_same_event_time)
  * catching up at once. */
 TEST(large_clock_jump_is_processed_in_steps)
 {
-    static const char *const lateness[] = {"", ", allowed_lateness: 2s"};
+    static const char *const lateness[] = {", allowed_lateness: 0s", ", allowed_lateness: 2s"};
     for (size_t variant = 0; variant < 2; variant++) {
         struct rig whole, steps;
         char source[512], payload[64];
         (void)snprintf(
             source, sizeof source,
-            "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\", time: ts%s)\n"
+            "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\", time: ts%s, idle: null)\n"
             "stream W = In.partition_by(k).window(1m, sliding: 1s).aggregate(k, n: count())\nstream All = In.emit(k)\n",
             lateness[variant]);
         CHECK(rig_open(&whole, source) && rig_open(&steps, source));

@@ -191,8 +191,8 @@ TEST(rescaled_replicas_match_a_single_pipeline)
         "stream T = timer(1s).emit(at: now())",
     };
     /* With the last source, many events are behind the watermark and some are late. */
-    static const char *const sources[] = {SOURCE(""), SOURCE(", time: ts, allowed_lateness: 500ms"),
-                                          SOURCE(", time: ts")};
+    static const char *const sources[] = {SOURCE(""), SOURCE(", time: ts, allowed_lateness: 500ms, idle: null"),
+                                          SOURCE(", time: ts, allowed_lateness: 0s, idle: null")};
     for (size_t i = 0; i < ARRAY_COUNT(sources) * ARRAY_COUNT(streams); i++) {
         OWNED(text_builder) source = {0};
         text_append_format(&source, "%s%s", sources[i % ARRAY_COUNT(sources)], streams[i / ARRAY_COUNT(sources)]);

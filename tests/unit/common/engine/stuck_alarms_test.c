@@ -54,18 +54,20 @@ TEST(ten_incomplete_events_of_an_active_key_are_reported)
     static const struct {
         const char *arguments, *raising, *later, *expected;
     } cases[] = {
-        {"when: a or b", "{\"a\":true}", "{\"a\":false}", when_b},
-        {"when: a or b", "{\"a\":true}", "{\"a\":false,\"b\":null}", when_b},
-        {"when: a or b or c.d", "{\"a\":true}", "{\"a\":false}", "`when` is unknown for events without `b` or `c.d`"},
+        {"when: a or b", "{\"b\":true}", "{\"a\":false}", when_b},
+        {"when: a or b", "{\"b\":true}", "{\"a\":false,\"b\":null}", when_b},
+        {"when: a or b or c.d", "{\"b\":true}", "{\"a\":false}", "`when` is unknown for events without `b` or `c.d`"},
         {"when: a and b", "{\"a\":true,\"b\":true}", "{\"a\":true}", when_b},
-        {"when: not (a and b)", "{\"a\":false}", "{\"a\":true}", when_b},
+        {"when: not (a and b)", "{\"b\":false}", "{\"a\":true}", when_b},
         {"when: max([a, b]) > 80", "{\"a\":90}", "{\"a\":20}", when_b},
-        {"when: a > 80 or b > hour(now())", "{\"a\":90}", "{\"a\":20}", when_b},
         {"when: a > 80, clear: a < 70 and b", "{\"a\":90}", "{\"a\":20}", "`clear` is unknown for events without `b`"},
-        {"when: latest(a) or latest(b)", "{\"a\":true}", "{\"a\":false}",
-         "`when` is unknown for events without `latest(b)`"},
+        {"when: latest(a), clear: latest(b) or latest(c)", "{\"a\":true}", "{\"a\":false,\"c\":false}",
+         "`clear` is unknown for events without `latest(b)`"},
         /* The alarm is inactive, confirmed or cleared. */
         {"when: a or b", "{\"a\":false}", "{\"a\":false}", ""},
+        {"when: a or b", "{\"a\":true}", "{\"a\":false}", ""},
+        {"when: a > 80 or b > hour(now(), \"UTC\")", "{\"a\":90}", "{\"a\":20}", ""},
+        {"when: latest(a) or latest(b)", "{\"a\":true}", "{\"a\":false}", ""},
         {"when: a or b, for: 1h", "{\"a\":true}", "{\"a\":false}", ""},
         {"when: a or b", "{\"a\":true}", "{\"a\":true}", ""},
         {"when: a and b", "{\"a\":true,\"b\":true}", "{\"a\":false}", ""},
@@ -76,7 +78,7 @@ TEST(ten_incomplete_events_of_an_active_key_are_reported)
         {"when: a > latest(b)", "{\"a\":90,\"b\":80}", "{\"battery\":9}", ""},
         /* The alarm holds the values of a device that sends only changes. */
         {"when: latest(a) and latest(b)", "{\"a\":true,\"b\":true}", "{\"a\":true}", ""},
-        {"when: a > hour(now()) and b > hour(now())", "{\"a\":90,\"b\":90}", "{\"a\":91}", ""},
+        {"when: a > hour(now(), \"UTC\") and b > hour(now(), \"UTC\")", "{\"a\":90,\"b\":90}", "{\"a\":91}", ""},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         OWNED(rule) r = {0};
@@ -92,7 +94,7 @@ TEST(only_a_known_result_of_the_same_key_ends_the_report)
     OWNED(rule) r = {0};
     CHECK(rule_open(&r, "when: a or b"));
     for (int round = 0; round < 2; round++) {
-        CHECK_STR(send_events(&r, "k", 1, "{\"a\":true}"), "");
+        CHECK_STR(send_events(&r, "k", 1, "{\"b\":true}"), "");
         CHECK_STR(send_events(&r, "k", 9, "{\"a\":false}"), "");
         CHECK_STR(send_events(&r, "k", 50, "{\"battery\":9}"), "");
         CHECK(*send_events(&r, "k", 1, "{\"a\":false}") != '\0');

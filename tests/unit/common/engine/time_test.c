@@ -118,6 +118,7 @@ static const char *act(struct twins *t, struct action a)
 }
 #define EXPECT(output, ...) CHECK_STR(act(&t, (struct action){.kind = __VA_ARGS__}), output)
 #define EXPECT_DUE(ms) CHECK_INT(pipeline_due_ms(t.pipelines[0]), ms)
+#define IN_ORDER ", allowed_lateness: 0s, idle: null"
 #define TIMED(options) "stream In = A.from(M, topic: \"a\", time: ts" options ")\n"
 #define UNTIMED "stream In = A.from(M, topic: \"a\")\n"
 #define COUNT ".window(10s).aggregate(n: count())\n"
@@ -128,7 +129,7 @@ static const char *act(struct twins *t, struct action a)
 TEST(a_fast_device_cannot_close_a_window_before_the_wall_clock)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED(", allowed_lateness: 1s") "stream W = In" COUNT);
+    twins_open(&t, TIMED(", allowed_lateness: 1s, idle: null") "stream W = In" COUNT);
     EXPECT("", SEND, 101, 0, 130);
     EXPECT("", SEND, 102, 0, 102);
     EXPECT_DUE(111000);
@@ -141,7 +142,7 @@ TEST(a_fast_device_cannot_close_a_window_before_the_wall_clock)
 TEST(the_slowest_busy_connection_holds_the_watermark)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED("") "stream Other = B.from(M, topic: \"b\", time: ts)\nstream W = merge(In, Other)" COUNT);
+    twins_open(&t, TIMED(IN_ORDER) "stream Other = B.from(M, topic: \"b\", time: ts)\nstream W = merge(In, Other)" COUNT);
     EXPECT("", SEND, 100, 0, 50);
     EXPECT("", SEND, 100, 1, 5);
     EXPECT("W@10{\"n\":1} ", SEND, 100, 1, 15);
@@ -156,7 +157,7 @@ TEST(the_slowest_busy_connection_holds_the_watermark)
 TEST(the_slowest_partition_holds_the_watermark_until_it_is_idle)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, KAFKA("") "stream W = In" COUNT);
+    twins_open(&t, KAFKA(IN_ORDER) "stream W = In" COUNT);
     EXPECT("", REPORT, 1000, .partitions = "..");
     EXPECT("", SEND, 1000, 0, 25, 0);
     EXPECT("", SEND, 1000, 0, 5, 1);
@@ -177,7 +178,7 @@ TEST(a_new_shard_waits_for_the_slowest_partition_before_its_first_report)
     OWNED(twins) t = {0};
     OWNED(bytes_buffer) state = {0};
     OWNED(text_builder) reset = {0};
-    twins_open(&t, KAFKA("") "stream W = In" COUNT);
+    twins_open(&t, KAFKA(IN_ORDER) "stream W = In" COUNT);
     EXPECT("", REPORT, 1000, .partitions = "..");
     EXPECT("", SEND, 1000, 0, 25, 0);
     EXPECT("", SEND, 1000, 0, 5, 1);
@@ -197,7 +198,7 @@ TEST(a_new_shard_waits_for_the_slowest_partition_before_its_first_report)
 TEST(added_partitions_and_backlogs_hold_the_watermark)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, KAFKA("") "stream W = In" COUNT);
+    twins_open(&t, KAFKA(IN_ORDER) "stream W = In" COUNT);
     EXPECT("", SEND, 1000, 0, 5); /* Older journals have no reports. */
     EXPECT("W@10{\"n\":1} ", SEND, 1000, 0, 15);
     EXPECT("", REPORT, 1000, .partitions = ".");
@@ -217,7 +218,7 @@ TEST(added_partitions_and_backlogs_hold_the_watermark)
 TEST(idle_applies_to_partitions_before_the_wall_clock_takes_over)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, KAFKA(", idle: 5s") "stream W = In" COUNT);
+    twins_open(&t, KAFKA(", idle: 5s, allowed_lateness: 0s") "stream W = In" COUNT);
     EXPECT("", REPORT, 1000, .partitions = ".b");
     EXPECT("", SEND, 1000, 0, 1, 0);
     EXPECT("", REPORT, 1001, 0, 1, .partitions = ".b");
@@ -230,7 +231,7 @@ TEST(idle_applies_to_partitions_before_the_wall_clock_takes_over)
 TEST(a_quiet_connection_holds_the_watermark_until_its_partitions_are_idle)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, KAFKA("") "stream Other = B.from(M, topic: \"b\", time: ts)\nstream W = merge(In, Other)" COUNT);
+    twins_open(&t, KAFKA(IN_ORDER) "stream Other = B.from(M, topic: \"b\", time: ts)\nstream W = merge(In, Other)" COUNT);
     EXPECT("", REPORT, 1000, .partitions = ".");
     EXPECT("", SEND, 1000, 0, 5);
     EXPECT("", LISTEN, 1001, 0, PIPELINE_QUIET);
@@ -242,7 +243,7 @@ TEST(a_quiet_connection_holds_the_watermark_until_its_partitions_are_idle)
 TEST(the_watermark_waits_for_the_backlog_after_an_outage)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED("") "stream W = In" COUNT);
+    twins_open(&t, TIMED(IN_ORDER) "stream W = In" COUNT);
     EXPECT("", SEND, 101, 0, 101);
     EXPECT("", RESTART, 200);
     EXPECT("", LISTEN, 200, 0, PIPELINE_LISTENING);
@@ -255,7 +256,7 @@ TEST(the_watermark_waits_for_the_backlog_after_an_outage)
 TEST(idle_counts_only_listening_time)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED(", idle: 5s") "stream D = In.debounce(20s)");
+    twins_open(&t, TIMED(", idle: 5s, allowed_lateness: 0s") "stream D = In.debounce(20s)");
     EXPECT("", SEND, 100, 0, 50);
     EXPECT_DUE(120000);
     EXPECT("", LISTEN, 104, 0, PIPELINE_NOT_LISTENING);
@@ -267,7 +268,7 @@ TEST(idle_counts_only_listening_time)
 TEST(the_watermark_waits_after_a_step_back)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED("") "stream W = In" COUNT);
+    twins_open(&t, TIMED(IN_ORDER) "stream W = In" COUNT);
     EXPECT("", SEND, 901, 0, 901);
     EXPECT("", STEP, 902, 0, 100);
     EXPECT("late", SEND, 101, 0, 101);
@@ -279,7 +280,7 @@ TEST(the_watermark_waits_after_a_step_back)
 TEST(an_event_from_the_future_waits_and_moves_no_watermark)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED(", max_ahead: 1h") "stream W = In" COUNT "stream P = In.changed(k).emit(k)");
+    twins_open(&t, TIMED(IN_ORDER ", max_ahead: 1h") "stream W = In" COUNT "stream P = In.changed(k).emit(k)");
     EXPECT("", SEND, 100, 0, 161, 7);
     EXPECT("time_ahead", SEND, 100, 0, 3701);
     EXPECT("P@95{\"k\":1} ", SEND, 200, 0, 95, 1);
@@ -295,7 +296,7 @@ TEST(an_event_from_the_future_waits_and_moves_no_watermark)
 TEST(events_from_the_future_get_half_of_the_budget_and_force_nothing)
 {
     OWNED(twins) t = {.options.state_budget_bytes = 16384};
-    twins_open(&t, TIMED(", allowed_lateness: 1d") "stream S = In.changed(ts)");
+    twins_open(&t, TIMED(", allowed_lateness: 1d, idle: null") "stream S = In.changed(ts)");
     uint64_t count = 0;
     while (count < 1000 && act(&t, (struct action){SEND, 5000, 0, .value = 9000 + count})[0] == '\0') count++;
     CHECK_STR(text_builder_cstr(&t.outputs[0]), "time_ahead");
@@ -309,7 +310,7 @@ TEST(events_from_the_future_get_half_of_the_budget_and_force_nothing)
 TEST(a_source_that_also_feeds_a_table_gets_half_of_the_budget_for_the_future)
 {
     OWNED(twins) t = {.options.state_budget_bytes = 16384};
-    twins_open(&t, TIMED("") "stream S = In.changed(ts)\nstream L = X.from(M, topic: \"b\", time: ts).lookup(In, k)");
+    twins_open(&t, TIMED(IN_ORDER) "stream S = In.changed(ts)\nstream L = X.from(M, topic: \"b\", time: ts).lookup(In, k)");
     uint64_t count = 0;
     while (count < 1000 && act(&t, (struct action){SEND, 5000, 0, .value = 9000 + count})[0] == '\0') count++;
     CHECK_STR(text_builder_cstr(&t.outputs[0]), "time_ahead");
@@ -319,7 +320,7 @@ TEST(a_source_that_also_feeds_a_table_gets_half_of_the_budget_for_the_future)
 TEST(the_only_device_gets_its_results_a_minute_after_the_time_of_its_events)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED("") "stream W = In" COUNT "stream A = In.alarm(when: k > 0).emit(k)");
+    twins_open(&t, TIMED(IN_ORDER) "stream W = In" COUNT "stream A = In.alarm(when: k > 0).emit(k)");
     EXPECT("", SEND, 101, 0, 3701, 1);
     EXPECT("", SEND, 115, 0, 3715, 1);
     EXPECT("", WAIT, 3760);
@@ -334,7 +335,7 @@ TEST(the_only_device_gets_its_results_a_minute_after_the_time_of_its_events)
 TEST(idle_continues_after_the_last_event_from_the_future)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED(", idle: 30s") "stream W = In" COUNT);
+    twins_open(&t, TIMED(", idle: 30s, allowed_lateness: 0s") "stream W = In" COUNT);
     EXPECT("", SEND, 101, 0, 3701);
     EXPECT("", WAIT, 3790);
     EXPECT("W@3710{\"n\":1} ", WAIT, 3791);
@@ -343,7 +344,7 @@ TEST(idle_continues_after_the_last_event_from_the_future)
 TEST(an_event_from_the_future_makes_no_slow_device_and_no_backlog_late)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED("") "stream W = In" COUNT);
+    twins_open(&t, TIMED(IN_ORDER) "stream W = In" COUNT);
     EXPECT("", SEND, 1000, 0, 1105);
     EXPECT("", SEND, 1001, 0, 401);
     EXPECT("W@410{\"n\":1} ", SEND, 1745, 0, 1101);
@@ -364,7 +365,7 @@ TEST(a_timer_is_due_when_events_from_the_future_reach_it)
     static const uint64_t other_s[] = {0, 1000, 4000}, due_s[] = {5070, 5070, 5160};
     for (uint32_t i = 0; i < 3; i++) {
         OWNED(twins) t = {0};
-        twins_open(&t, TIMED("") "stream W = In.where(k > 0)" COUNT);
+        twins_open(&t, TIMED(IN_ORDER) "stream W = In.where(k > 0)" COUNT);
         if (i > 0) EXPECT("", SEND, other_s[i], 0, other_s[i] - 90);
         EXPECT("", SEND, 4000, 0, 5001, 1);
         EXPECT("", SEND, 4000, 0, 5020);
@@ -381,7 +382,7 @@ TEST(a_gateway_that_boots_in_the_past_loses_nothing)
     for (uint32_t has_state = 0; has_state < 2; has_state++) {
         OWNED(twins) t = {0};
         uint64_t boot_s = has_state ? TODAY - 30 * 86400 : 5;
-        twins_open(&t, TIMED("") "stream W = In" COUNT);
+        twins_open(&t, TIMED(IN_ORDER) "stream W = In" COUNT);
         if (has_state) EXPECT("", WAIT, TODAY - 3600);
         EXPECT("", RESTART, boot_s);
         EXPECT("", LISTEN, boot_s, 0, PIPELINE_LISTENING);
@@ -398,7 +399,7 @@ TEST(a_wrong_date_at_a_restart_silences_no_alarm_after_its_correction)
         OWNED(twins) t = {0};
         uint64_t wrong_s = is_ahead ? TODAY + 365 * 86400 : 5;
         twins_open(&t,
-                   TIMED("") "stream One = In.where(k == 1)\n"
+                   TIMED(IN_ORDER) "stream One = In.where(k == 1)\n"
                              "stream A = One.alarm(absent: 30s).emit(transition)\n"
                              "stream W = One.window(10s).aggregate(n: count()).alarm(when: n > 0).emit(transition)\n"
                              "stream L = One.window(last: 15s).aggregate(n: count()).alarm(when: n > 0)"
@@ -421,7 +422,7 @@ TEST(a_wrong_date_at_a_restart_silences_no_alarm_after_its_correction)
 TEST(a_wrong_date_of_the_wall_clock_does_not_let_a_fast_device_move_the_watermark)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED("") "stream W = In" COUNT);
+    twins_open(&t, TIMED(IN_ORDER) "stream W = In" COUNT);
     EXPECT("", STEP, 100, 0, TODAY);
     EXPECT("", STEP, TODAY, 0, 100);
     EXPECT("", SEND, 100, 0, 4000);
@@ -430,8 +431,8 @@ TEST(a_wrong_date_of_the_wall_clock_does_not_let_a_fast_device_move_the_watermar
 
 TEST(a_tight_budget_forces_the_watermark_and_loses_nothing)
 {
-    static const char *const programs[] = {TIMED(", allowed_lateness: 1d") "stream S = In.changed(ts)",
-                                           TIMED(", allowed_lateness: 1d") "stream S = In" COUNT};
+    static const char *const programs[] = {TIMED(", allowed_lateness: 1d, idle: null") "stream S = In.changed(ts)",
+                                           TIMED(", allowed_lateness: 1d, idle: null") "stream S = In" COUNT};
     for (size_t i = 0; i < ARRAY_COUNT(programs); i++) {
         OWNED(twins) t = {.options.state_budget_bytes = 4096};
         twins_open(&t, programs[i]);
@@ -629,7 +630,7 @@ TEST(incomplete_marks_expire_after_a_backward_clock_step)
 TEST(a_forced_watermark_marks_the_results_of_ordered_operators)
 {
     OWNED(twins) t = {.options.state_budget_bytes = 4096};
-    twins_open(&t, TIMED(", allowed_lateness: 1d") "stream S = In.window(last: 1m).aggregate(n: count())");
+    twins_open(&t, TIMED(", allowed_lateness: 1d, idle: null") "stream S = In.window(last: 1m).aggregate(n: count())");
     const char *output = "";
     for (uint64_t s = 10; s <= 4000 && output[0] == '\0'; s += 10)
         output = act(&t, (struct action){.kind = SEND, 5000, 0, s});
@@ -670,7 +671,7 @@ TEST(a_counter_without_an_open_window_keeps_its_mark_only_if_no_window_ends_in_t
 TEST(a_gap_on_event_time_ends_at_the_first_new_event)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED(", allowed_lateness: 5s") "stream S = In" METER("10s"));
+    twins_open(&t, TIMED(", allowed_lateness: 5s, idle: null") "stream S = In" METER("10s"));
     EXPECT("", SEND, 8, 0, 8, 50);
     EXPECT("", RESTORE, 1000);
     EXPECT("", SEND, 1020, 0, 7, 50);
@@ -696,7 +697,7 @@ TEST(a_gap_marks_what_is_derived_from_it_but_nothing_permanently)
 TEST(a_gap_marks_the_windows_within_the_allowed_lateness_after_it)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED(", allowed_lateness: 8s") "stream W = In" COUNT);
+    twins_open(&t, TIMED(", allowed_lateness: 8s, idle: null") "stream W = In" COUNT);
     EXPECT("", RESTORE, 1000);
     EXPECT("", SEND, 1020, 0, 535);
     EXPECT("", SEND, 1020, 0, 545);
@@ -706,7 +707,7 @@ TEST(a_gap_marks_the_windows_within_the_allowed_lateness_after_it)
 
 TEST(a_timer_that_tests_absence_emits_nothing_in_a_gap_and_is_marked_after_it)
 {
-    static const char *const programs[] = {UNTIMED, TIMED(""), TIMED(", allowed_lateness: 3s")};
+    static const char *const programs[] = {UNTIMED, TIMED(IN_ORDER), TIMED(", allowed_lateness: 3s, idle: null")};
     static const char *const rules[] = {"A.debounce(100s).emit(k)", "A as a .not(B).within(100s).emit(k: a.k)",
                                         "join(A, B?).on(A.k == B.k).window(100s).emit(k: A.k)"};
     for (size_t i = 0; i < 2 * 3 * ARRAY_COUNT(rules); i++) {
@@ -789,7 +790,7 @@ TEST(a_gap_marks_the_results_that_span_it_and_no_later_ones)
     for (size_t i = 0; i < 2 * ARRAY_COUNT(cases); i++) {
         OWNED(text_builder) out = {0};
         const char *const *c = cases[i / 2];
-        CHECK_STR(run_with_gap(i % 2 == 0 ? UNTIMED : TIMED(""), c[0], c[1], &out), c[2]);
+        CHECK_STR(run_with_gap(i % 2 == 0 ? UNTIMED : TIMED(IN_ORDER), c[0], c[1], &out), c[2]);
     }
 }
 
@@ -797,7 +798,7 @@ TEST(a_gap_does_not_keep_an_alarm_on_latest_values_active_for_a_long_keep)
 {
     OWNED(twins) t = {0};
     twins_open(&t, UNTIMED "stream V = In.emit(k, before: prev(k))\n" /* Its first result after the gap is marked. */
-                           "stream S = V.window(latest_by: k > 0).aggregate(r: sum(k))\n"
+                           "stream S = V.window(latest_by: k > 0, keep: 1d).aggregate(r: sum(k))\n"
                            "stream A = S.alarm(when: r > 5).emit(transition)");
     EXPECT("A@100" RAISED, SEND, 100, 0, 0, 9);
     EXPECT("", RESTORE, 500);
@@ -810,7 +811,7 @@ TEST(a_gap_marks_the_results_of_the_events_that_wait_for_the_watermark)
 {
     OWNED(text_builder) out = {0};
     CHECK_STR(
-        run_with_gap(TIMED(", allowed_lateness: 45s"), "A.window(2).aggregate(r: sum(k))", "111|1000011000000", &out),
+        run_with_gap(TIMED(", allowed_lateness: 45s, idle: null"), "A.window(2).aggregate(r: sum(k))", "111|1000011000000", &out),
         "2! 2! 2 ");
 }
 
@@ -824,11 +825,11 @@ TEST(a_checkpoint_opens_a_gap_unless_no_input_is_missing)
         {UNTIMED, 0, 200, 1, "W@110{\"n\":1} "},
         {UNTIMED, 105, 200, 1, ""},
         {UNTIMED, 105, 200, 2, ""},
-        {TIMED(""), 150, 150, 1, "W@110{\"n\":1} "},
-        {TIMED(""), 150, 150, 2, "W@110{\"n\":1} "},
-        {TIMED(""), 150, 151, 1, ""},
-        {TIMED(", allowed_lateness: 5s"), 150, 120, 1, "W@110{\"n\":1} "},
-        {TIMED(", allowed_lateness: 5s"), 150, 148, 1, ""},
+        {TIMED(IN_ORDER), 150, 150, 1, "W@110{\"n\":1} "},
+        {TIMED(IN_ORDER), 150, 150, 2, "W@110{\"n\":1} "},
+        {TIMED(IN_ORDER), 150, 151, 1, ""},
+        {TIMED(", allowed_lateness: 5s, idle: null"), 150, 120, 1, "W@110{\"n\":1} "},
+        {TIMED(", allowed_lateness: 5s, idle: null"), 150, 148, 1, ""},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         OWNED(twins) t = {0};
@@ -857,7 +858,7 @@ TEST(a_gap_follows_the_correction_of_a_wrong_clock)
 
 TEST(the_timers_of_alarms_restart_after_a_gap)
 {
-    static const char *const programs[] = {UNTIMED, TIMED(""), TIMED(", allowed_lateness: 3s")};
+    static const char *const programs[] = {UNTIMED, TIMED(IN_ORDER), TIMED(", allowed_lateness: 3s, idle: null")};
     for (size_t i = 0; i < ARRAY_COUNT(programs); i++) {
         OWNED(twins) t = {0};
         OWNED(text_builder) source = {0};
@@ -877,7 +878,7 @@ TEST(a_resumed_array_continues_in_time_order)
     OWNED(twins) t = {0};
     struct pipeline_result result;
     struct text json = TEXT("[{\"ts\":3000},{\"ts\":1000},{\"ts\":4000},{\"ts\":2000}]");
-    twins_open(&t, TIMED("") "stream S = In.where(ts > 0)");
+    twins_open(&t, TIMED(IN_ORDER) "stream S = In.where(ts > 0)");
     pipeline_input(t.pipelines[0], 0, TEXT("a"), bytes_of(json.data, json.length), 9000, &result);
     struct pipeline_bookmark bookmark = pipeline_suspend(t.pipelines[0]);
     CHECK(pipeline_seek(t.pipelines[1], 0, TEXT("a"), bytes_of(json.data, json.length), 9000, bookmark));

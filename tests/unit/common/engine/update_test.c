@@ -13,6 +13,7 @@
 #include "tests/unit/test.h"
 #include "common/engine/pipeline.h"
 
+#define IN_ORDER ", allowed_lateness: 0s, idle: null"
 #define START_S 1800000000u /* A multiple of one hour. */
 
 struct edit {
@@ -147,7 +148,7 @@ static bool run_edit(const struct edit *edit, const char *time)
 static uint32_t count_failures(const struct edit *edits, size_t count)
 {
     uint32_t failures = 0;
-    for (size_t i = 0; i < count; i++) failures += !run_edit(&edits[i], "") || !run_edit(&edits[i], ", time: ts");
+    for (size_t i = 0; i < count; i++) failures += !run_edit(&edits[i], "") || !run_edit(&edits[i], ", time: ts" IN_ORDER);
     return failures;
 }
 
@@ -262,7 +263,7 @@ TEST(edits_of_windows)
         {"A.window(1h, zone: \"<<Europe/Berlin|Europe/Paris>>\")" SUM, "A3 | A1 @3600", "@3600 s:1", RESET},
         {"A.window(10s).aggregate(<<|d: window_end() - window_start() == 10s, >>s: sum(v))", "A3 | @10",
          "@10 d:true,s:3", KEPT},
-        {"A.window(10s).aggregate(<<|t: time_avg(v), >>s: sum(v))", "A3 | A2 @10 @15 A4 @20", "@10 s:5 @20 t:3.0,s:4",
+        {"A.window(10s<<|, keep: 1d>>).aggregate(<<|t: time_avg(v), >>s: sum(v))", "A3 | A2 @10 @15 A4 @20", "@10 s:5 @20 t:3.0,s:4",
          KEPT},
         {"A.window(10s).aggregate(<<|s: sum(v), >>i: increase(v))", "A3 @25 | A5 @30", "@30 s:5,i:2", KEPT},
         {"A.window(10s).aggregate(<<i: increase(v), |>>s: sum(v))", "A3 @25 | A5 @30", "@30 s:5", KEPT},
@@ -281,8 +282,8 @@ TEST(edits_of_windows)
         {"A.window(10s<<, early: 4s|>>)" SUM, "A3 @5 | @8 @10", "@10 s:3", KEPT},
         {"A.window(10s, early: <<4s|3s>>)" SUM, "A3 @5 | @6 @8 @9 @10", "@6 s:3 @9 s:3 @10 s:3", KEPT},
         {"A.window(latest_by: v, keep: <<1m|5s>>)" SUM, "A3 @2 A4 | @5 @7", "@5 s:4 @7 s:0", KEPT},
-        {"A.window(latest_by: v).aggregate(<<|m: max(v), x: max(w), >>s: sum(v))", "A3 | A1", "m:3,x:10,s:4", KEPT},
-        {"A.window(latest_by: <<v|w>>)" SUM, "A3 | A1", "s:1", RESET},
+        {"A.window(latest_by: v, keep: 1d).aggregate(<<|m: max(v), x: max(w), >>s: sum(v))", "A3 | A1", "m:3,x:10,s:4", KEPT},
+        {"A.window(latest_by: <<v|w>>, keep: 1d)" SUM, "A3 | A1", "s:1", RESET},
         {"A.delay(<<9s|5s>>).emit(v)", "A1 @2 A3 | @5 @7", "@5 v:1 @7 v:3", KEPT},
         {"A.window(<<60s|1m>>)" SUM, "A3 | A1 @60", "@60 s:4", KEPT},
         {"A.window(10s<<|, keep: 25s>>)" SUM, "A3 | @10 @20 @30", "@10 s:3 @20 s:0", KEPT},
@@ -331,6 +332,28 @@ TEST(edits_of_operators_with_history)
 #define PAIR "A as a -> B as b .partition_by(k)"
 #define LOOP "A -> B+ as b -> A .partition_by(k)"
 #define JOIN "join(A, B).on(k)"
+
+/* The events lack the fields x and y. */
+TEST(the_causes_of_an_alarm_follow_their_fields_through_an_edit)
+{
+    static const struct edit edits[] = {
+        {"A.alarm(when: <<v > 4 or x|x or v > 4>>).emit(transition)", "A5 | A5 A3", "transition:cleared", KEPT},
+        {"A.alarm(when: v > <<4|6>> or x).emit(transition)", "A5 | A5", "transition:cleared", KEPT},
+        {"A.alarm(when: <<|y or >>x or v > 4).emit(transition)", "A5 | A3", "transition:cleared", KEPT},
+        {"A.alarm(when: <<v > 4 or w < 20|x or w < 20>>).emit(transition)", "A5 | A3", "", KEPT},
+    };
+    CHECK_INT(count_failures(edits, ARRAY_COUNT(edits)), 0);
+}
+
+TEST(a_waiting_jump_of_a_counter_survives_an_edit)
+{
+    static const struct edit edits[] = {
+        {"A.aggregate(i: increase(v)<<|, n: count()>>)", "A10 A11 A9000 | A9001", "i:8991,n:1", KEPT},
+        {"A.aggregate(i: increase(v)<<|, n: count()>>)", "A10 A11 A9000 | A12", "i:2,n:1", KEPT},
+        {"A.aggregate(i: increase(v<<|, max_per_hour: 50>>))", "A10 A11 A9000 | A9001", "i:1", KEPT},
+    };
+    CHECK_INT(count_failures(edits, ARRAY_COUNT(edits)), 0);
+}
 
 TEST(changed_timeouts_apply_from_the_original_start)
 {
@@ -406,8 +429,8 @@ TEST(edits_of_sequences_joins_and_tables)
 /* The field `old` is an hour behind, so the events would be late if the watermark were kept. */
 TEST(changing_the_time_resets_only_state_that_holds_times)
 {
-    static const char *const times[] = {", time: <<ts|old, time_unit: \"s\">>", "<<|, time: old * 1000>>",
-                                        "<<, time: ts|>>"};
+    static const char *const times[] = {", time: <<ts|old, time_unit: \"s\">>" IN_ORDER, "<<|, time: old * 1000" IN_ORDER ">>",
+                                        "<<, time: ts" IN_ORDER "|>>"};
     static const struct edit edits[] = {
         {"A.aggregate(s: sum(v), f: first(v), l: last(v))", "A3 | A1", "s:4,f:3,l:1", KEPT},
         {"A.changed(v).distinct(w).limit(2).emit(p: prev(v))", "A3 | A3 A1 A2", "p:3", KEPT},
@@ -476,6 +499,6 @@ TEST(events_in_reorder_buffers_survive_edits)
     };
     uint32_t failures = 0;
     for (size_t i = 0; i < ARRAY_COUNT(edits); i++)
-        failures += !run_edit(&edits[i], ", time: ts, allowed_lateness: <<5s|6s>>");
+        failures += !run_edit(&edits[i], ", time: ts, allowed_lateness: <<5s|6s>>, idle: null");
     CHECK_INT(failures, 0);
 }
