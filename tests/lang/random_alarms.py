@@ -390,10 +390,11 @@ def row_condition(rng, parts):
         ("above(t + 0, Row.max ?? 5)", ["t + 0"], over("t + 0", lambda row, now: row.get("max") or 5)),
         ("t > Row.max + Site.extra", "t", over("t", lambda row, now: add(row.get("max"), row.get("extra")))),
         ("t > minute_of(now()) % 10", "t", over("t", lambda row, now: now // 60 % 10)),
-        ("over(Row.max)", "u", highs[1]),
+        ("over(Row.max)", ["any u"], over("any u", lambda row, now: row.get("max"))),
     ]
     whole, names, result = rng.choice(options)
     readers = {"t": lambda e: e.get("t"), "u": lambda e: e.get("u"), "t + 0": lambda e: number(e.get("t"))}
+    readers["any u"] = readers["u"]  # A function's field is held even if it is not a number.
     for name in names:
         parts.setdefault(name, readers.get(name, test))
     return whole, result
