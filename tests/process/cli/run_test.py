@@ -578,7 +578,7 @@ def test_a_blocked_pipe_stops_no_rule_and_every_line_is_printed_or_counted(plant
     """The pipe is both standard output and standard error, and is full before the site starts."""
     source, count = 'stream S = E.from(plant, topic: "in").where(pad != null)', 120
     (plant.site / "printer.vpl").write_text(f"{source}.emit(printed: pad)")
-    (plant.site / "sink.vpl").write_text(f"connector tty = console()\n{source}.emit(sunk: i).print(i).to(tty)")
+    (plant.site / "sink.vpl").write_text(f"connector tty = console()\n{source}.emit(sunk: i).print(sunk).to(tty)")
     os.mkfifo(tmp_path / "pipe")
     pipe, received = os.open(tmp_path / "pipe", os.O_RDWR | os.O_NONBLOCK), bytearray()
     os.write(pipe, b"\n" * fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ))

@@ -151,21 +151,26 @@ stream S = In.window(1m).aggregate(n: count()).delay(20s).to(mq, topic: "out", p
 
 
 @pytest.mark.parametrize("time", ["", ", time: ts"])
-@pytest.mark.parametrize(
-    "window, copies", [("1m", 1), ("1m, keep: 5m", 1), ("1m, sliding: 30s", 2), ("1m, early: 30s", 2)]
-)
-def test_a_window_after_an_aggregate_delays_its_results(simulate, time, window, copies):
-    source = f"""stream S = R.from(mq, topic: "in"{time}).aggregate(kw: time_avg(kw)).window({window})
+def test_a_deployed_window_after_an_aggregate_delays_its_results(simulate, single, tmp_path, time):
+    """Such a rule is refused unless it is already deployed, so each simulation starts from a checkpoint."""
+    source = f"""stream S = R.from(mq, topic: "in"{time}).aggregate(kw: time_avg(kw))%s
         .to(mq, topic: "out", payload: kw ?? 0)"""
-    messages = [message("in", s, ts=START_MS + 1000 * s, kw=s) for s in (1, 2)]
-    undelayed = simulate(source.replace(f".window({window})", ""), messages, *START)
+    single.add_mqtt_connector()
+    single.deploy("g", {"p": source % ""})
+    checkpoint = single.api().post("pipelines/g/p/checkpoint")
+    checkpoint.require_success()
+    (tmp_path / "state.json").write_bytes(checkpoint.body)
+    flags = ["--state", tmp_path / "state.json", "--start", "2100-01-01T00:00:00Z"]
+    messages = [message("in", s, ts=4102444800000 + 1000 * s, kw=s) for s in (1, 2)]
+    undelayed = simulate(source % "", messages, *flags)
     assert len(undelayed) == 2
-    assert simulate(source, messages, *START) == undelayed * copies
+    for window, copies in ("1m", 1), ("1m, keep: 5m", 1), ("1m, sliding: 30s", 2), ("1m, early: 30s", 2):
+        assert simulate(source % f".window({window})", messages, *flags) == undelayed * copies, window
 
 
 @pytest.mark.parametrize("key", ["key", "[id, key]"])
 def test_a_partition_key_named_key_is_expanded_once(simulate, key):
-    source = f'{IN}stream S = In.emit(id).partition_by({key}).to(mq, topic: "out/${{key}}")'
+    source = f'event R: id: int\n{IN}stream S = In.emit(*, x: 1).partition_by({key}).to(mq, topic: "out/${{key}}")'
     assert simulate(source, [message("in", id=1)]) == []
 
 

@@ -18,7 +18,7 @@ READER = "%s\nstream S = A.emit(v)"
 # The first pattern that matches a spelling selects the program in which it and its standard form are placed.
 PROGRAMS = {
     r"\.having": "stream S = A.partition_by(id).window(1m).aggregate(n: count())%s",
-    r"\.from": "stream S = A%s.window(1m).aggregate(n: count())",
+    r"\.from": "stream S = A%s.emit(ts, before: prev(ts))",
     r"\.window": "stream S = A%s.aggregate(id, n: count())",
     r"\.": "stream S = A%s.emit(v)",
     r"count": "stream S = A.window(1m).aggregate(n: %s)",

@@ -12,6 +12,8 @@ const char *codes_of_text(struct text source, enum vpl_mode mode);
 const char *messages_of(const char *source);
 /* Returns the dump of the compiled program, or "" if the source has errors. */
 const char *dump_of(const char *source);
+/* Like dump_of() for a program that is already deployed, so that a NEW_ERROR does not refuse it. */
+const char *deployed_dump_of(const char *source);
 /* Returns `count` copies of `piece` between `before` and `after`. The result is valid until the next call of
  * repeated(). */
 struct text repeated(const char *before, const char *piece, unsigned count, const char *after);

@@ -8,7 +8,7 @@ static const char *code_of(const char *expression)
     char source[512];
     snprintf(source, sizeof source, "fn f(a, b, c): %s", expression);
     text_builder_clear(&code);
-    struct text line, rest = text_of(dump_of(source));
+    struct text line, rest = text_of(deployed_dump_of(source));
     while (rest.length > 0) {
         text_cut(rest, '\n', &line, &rest);
         if (!text_starts_with(line, "    ")) continue;
@@ -27,6 +27,7 @@ TEST(operator_precedence_follows_the_grammar)
     CHECK_STR(code_of("a ** b ** c"), "local 0, local 1, local 2, power, power, return");
     CHECK_STR(code_of("-a ** b"), "local 0, negate, local 1, power, return");
     CHECK_STR(code_of("-2 ** 2"), "constant -2, constant 2, power, return");
+    CHECK_CODES("let a = -2 ** 2", "E136 1:9");
     CHECK_STR(code_of("-(-9223372036854775808)"), "constant -9223372036854775808, negate, return");
     CHECK_STR(code_of("a | b ^ c & 1 << 2"),
               "local 0, local 1, local 2, constant 1, constant 2, shift_left, bit_and, bit_xor, bit_or, return");

@@ -48,7 +48,7 @@ TEST(aggregates_are_checked)
 TEST(having_should_follow_an_aggregate)
 {
     CHECK_CODES(FROM ".having(x > 1)", "W010 2:35");
-    CHECK_CODES(FROM ".window(5).aggregate(n: count()).having(n > 1 and m)", "W013 2:84");
+    CHECK_CODES(FROM ".window(5).aggregate(n: count()).having(n > 1 and m)", "E136 2:84");
 }
 
 TEST(sequences_are_checked)

@@ -41,8 +41,8 @@ TEST(qualifiers_are_the_source_its_alias_and_its_root_type)
     CHECK(strstr(dump_of("stream S = E as x where x.a > 1 .where(E.b > 1)"), "(> b 1)") != NULL);
     CHECK(strstr(dump_of("stream S = E.where(true)\nstream T = S.where(E.a > S.b.c)"),
                  "0 field a\n    1 field b.c\n") != NULL);
-    CHECK(strstr(dump_of("stream S = E.emit(a: 1)\nstream T = S.where(E.a > 1)"), "(> E.a 1)") != NULL);
-    CHECK(strstr(dump_of("stream S = E.emit(x: E.a).where(E.a > 1)"), "(> E.a 1)") != NULL);
+    CHECK(strstr(deployed_dump_of("stream S = E.emit(a: 1)\nstream T = S.where(E.a > 1)"), "(> E.a 1)") != NULL);
+    CHECK(strstr(deployed_dump_of("stream S = E.emit(x: E.a).where(E.a > 1)"), "(> E.a 1)") != NULL);
     CHECK(strstr(dump_of("let E = 1\nstream S = E.where(E.a > 1)"), "global E\n    1 member \"a\"") != NULL);
     CHECK(strstr(dump_of("stream S = E.where(E.timestamp.x == E.event_type)"),
                  "0 timestamp timestamp\n    1 member \"x\"\n    2 event_type") != NULL);

@@ -30,7 +30,8 @@ TEST(connectors_are_found_or_suggested)
 {
     CHECK_CODES("stream S = A.from(Mq, topic: \"t\")", "E030 1:19");
     CHECK_CODES("stream S = A.from(Cluster, topic: \"t\")", "");
-    CHECK_CODES("stream S = A.from(Cluster).to(Cluster)", "W040 1:28");
+    CHECK_CODES("stream S = A.from(Cluster).to(Cluster)", "E136 1:28");
+    CHECK_CODES("stream S = A.from(Cluster).where(x > 1).to(Cluster)", "W040 1:41");
     CHECK_STR(messages_of(MQ "stream S = A.from(Mqtt, topic: \"t\")"),
               "f:2:19: error E030: no connector named \"Mqtt\" (declare it: `connector Mqtt = mqtt(host: \"...\")`)\n");
     CHECK_STR(messages_of(MQ "stream S = A.from(Mw, topic: \"t\")"),
@@ -169,9 +170,9 @@ TEST(fields_of_known_events_are_checked)
     CHECK_CODES(EVENT "stream S = A.where(name > 1s)", "W031 2:12|E061 2:25");
     CHECK_CODES(EVENT "stream S = A.where(name == [id])", "W031 2:12|W024 2:25");
     CHECK_CODES(EVENT "stream S = A.where(timestamp is null or event_type == \"A\" or type == 1)", "W031 2:12");
-    CHECK_CODES(EVENT "stream S = A.emit(x: id)\nstream T = S.where(x > 1 and id > 1)", "W031 2:12|W013 3:30");
+    CHECK_CODES(EVENT "stream S = A.emit(x: id)\nstream T = S.where(x > 1 and id > 1)", "W031 2:12|E136 3:30");
     CHECK_CODES(EVENT "stream S = A.emit()\nstream T = S.where(x > 1)", "W031 2:12|W013 3:20");
-    CHECK_CODES(EVENT "stream S = A.select(id).where(A.id > 1)", "W031 2:12|W013 2:31");
+    CHECK_CODES(EVENT "stream S = A.select(id).where(A.id > 1)", "W031 2:12|E136 2:31");
     CHECK_CODES(EVENT "event B extends A: z: int\nstream S = B.where(id + z > y)", "W031 3:12|W013 3:29");
     CHECK_CODES("event B extends Other: z: int\nstream S = B.where(id > 1)", "W031 2:12");
     CHECK_CODES(EVENT "stream S = A as a .where(a_id > 1)", "W031 2:12|W013 2:26");
