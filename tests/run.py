@@ -231,6 +231,7 @@ def suite_jobs(suite, build):
                     ("meters", "meters.py"),
                     ("quoted keys", "quoted_keys.py"),
                     ("suggested rewrites", "suggested_rewrites.py"),
+                    ("stated intent", "stated_intent.py"),
                     ("SQL pairs", "from_sql.py"),
                 )
                 if LANG_SCRIPT_BUILDS.get(script, build) == build

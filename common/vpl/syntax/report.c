@@ -77,11 +77,23 @@ static bool append_loop_values(const struct front *front, uint32_t index, struct
     return true;
 }
 
+/* Returns the edit of the first corrected line in the hint. Its replacement is NULL if there is no such line. */
+static struct front_edit edit_in(const struct front *front, const char *hint)
+{
+    const char *first = hint == NULL ? NULL : strstr(hint, "write `");
+    for (uint32_t i = 0; first != NULL && i < front->offered.count; i++)
+        if (text_starts_with(text_of(first), front->offered.items[i].hint)) return front->offered.items[i];
+    return (struct front_edit){0};
+}
+
 void report(struct front *front, enum code code, struct position at, const char *hint, const char *format, ...)
 {
     uint32_t place = insertion_index(front, at);
     front->errors += codes[code].severity == CODE_ERROR;
     front->new_errors += codes[code].severity == CODE_NEW_ERROR;
+    if (codes[code].severity == CODE_NEW_ERROR) PUSH(front, &front->fixes, edit_in(front, hint));
+    front->offered.count = 0;
+    front->latest = NULL;
     if (is_repeated(front, code, at, place)) return;
     if (front->findings_count == ARRAY_COUNT(front->findings)) {
         uint32_t dropped_index = choose_dropped(front, codes[code].severity, place);
@@ -106,6 +118,7 @@ void report(struct front *front, enum code code, struct position at, const char 
                                .hint = hint == NULL ? codes[code].hint : hint,
                                .message = arena_strndup(&front->arena, text_builder_cstr(&message), message.length)};
     front->findings_count++;
+    front->latest = &front->findings[place];
 }
 
 static struct text line_of(struct text source, uint32_t line)
@@ -152,17 +165,17 @@ void report_finish(struct front *front, struct text written, struct diag_list *w
     why->dropped += front->dropped;
 }
 
-struct program_new_error report_first_new_error(struct front *front, struct arena *arena)
+void report_keeping(struct front *front, uint32_t from, uint32_t to, const char *replacement, const char *advice)
 {
-    for (const struct front_finding *found = front->findings; found < front->findings + front->findings_count;
-         found++) {
-        if (codes[found->code].severity != CODE_NEW_ERROR) continue;
-        const char *message =
-            front_format(front, "%s on line %u: %s", codes[found->code].name, found->at.line, found->message);
-        return (struct program_new_error){arena_text(arena, text_of(message)).data,
-                                          arena_text(arena, text_of(found->hint)).data};
-    }
-    return (struct program_new_error){0};
+    front->fixes.items[front->fixes.count - 1] = (struct front_edit){from, to, replacement, NULL};
+    if (front->latest == NULL) return;
+    front->latest->keeping = advice;
+    if (front->options->was_accepted) front->latest->hint = front_format(front, "to keep the results, %s", advice);
+}
+
+const char *report_new_error_code(const struct front_finding *finding)
+{
+    return codes[finding->code].severity == CODE_NEW_ERROR ? codes[finding->code].name : NULL;
 }
 
 void *front_grow(struct front *front, void *items, uint32_t count, size_t size_bytes)
@@ -217,7 +230,10 @@ const char *front_corrected(struct front *front, uint32_t from, uint32_t to, con
     while (end < front->source.length && front->source.data[end] != '\n') end++;
     front_append_as_one_line(&line, front_format(front, "%s%s%s", front_source(front, start, from), replacement,
                                                  front_source(front, to, end)));
-    return front_format(front, "write `%s`", text_builder_cstr(&line));
+    struct front_edit edit = {from, to, front_format(front, "%s", replacement),
+                              front_format(front, "write `%s`", text_builder_cstr(&line))};
+    PUSH(front, &front->offered, edit);
+    return edit.hint;
 }
 
 /* ---- Rendering diagnostics with a source excerpt ---- */

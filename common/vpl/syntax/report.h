@@ -47,6 +47,13 @@ struct front_finding { /* A diagnostic that is buffered until report_finish(). *
     struct position at;
     const char *message;
     const char *hint;
+    const char *keeping; /* The advice of report_keeping(), or NULL. */
+};
+
+struct front_edit { /* Replaces bytes [from, to) of front.source. */
+    uint32_t from, to;
+    const char *replacement; /* NULL if the edit is unknown. */
+    const char *hint; /* The result of front_corrected() for this edit, or NULL. */
 };
 
 /* The state that all passes of the compiler front end share during one vpl_compile() call. */
@@ -64,6 +71,9 @@ struct front {
     uint32_t errors; /* Total number of errors, including those dropped from `findings`. */
     uint32_t new_errors; /* The findings of severity NEW_ERROR. They are not in `errors`, because they stop no pass. */
     uint32_t dropped;
+    struct front_finding *latest; /* The finding of the latest report(), or NULL if it was not stored. */
+    LIST_OF(struct front_edit) offered; /* The results of front_corrected() since the latest report(). */
+    LIST_OF(struct front_edit) fixes; /* One edit for each of `new_errors`. */
     uint32_t suggest_work; /* Work spent on name suggestions, limited by WORK_MAX in report.c. */
 };
 
@@ -72,6 +82,11 @@ struct front {
  * time is linear in the number of calls. */
 void report(struct front *front, enum code code, struct position at, const char *hint, const char *format, ...)
     PRINTF_LIKE(5, 6);
+/* Call it directly after reporting a NEW_ERROR, if replacing bytes [from, to) of the source ends the error and keeps
+ * the results. For a deployed program, `advice` then replaces the hint. An example is "add `idle: null` to `.from`". */
+void report_keeping(struct front *front, uint32_t from, uint32_t to, const char *replacement, const char *advice);
+/* Returns the name of the finding's code if it is a NEW_ERROR, and otherwise NULL. */
+const char *report_new_error_code(const struct front_finding *finding);
 
 uint32_t front_file(const struct front *front, struct position at);
 /* Describes `at` for a diagnostic located at `from`. Returns "line 3", or "line 3 of lib.vpl" if the files differ. */
@@ -84,8 +99,6 @@ const char *front_corrected(struct front *front, uint32_t from, uint32_t to, con
 const char *front_source(struct front *front, uint32_t from, uint32_t to);
 /* Appends VPL code without its comments, and with single spaces in place of other whitespace. */
 void front_append_as_one_line(struct text_builder *out, const char *code);
-/* Returns the first NEW_ERROR, with its strings in `arena`. The result is zeroed if there is none. */
-struct program_new_error report_first_new_error(struct front *front, struct arena *arena);
 
 /* Adds the buffered diagnostics to `why` in position order. `written` is the source before expansion. */
 void report_finish(struct front *front, struct text written, struct diag_list *why);
