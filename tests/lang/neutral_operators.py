@@ -30,30 +30,31 @@ VARIANTS_PER_RUN = 25  # Starting a process takes longer than running a variant.
 
 # ---- Rules ----
 # Each line declares a stream, and the last one is the result. A space precedes each operator at which the chain can be
-# interrupted. Events have only the fields `id`, `dev` and `v`, and the steps or sides `a`, `b` and `c`.
+# interrupted. Events have only the fields `id`, `dev` and `v`, and the steps or sides `a`, `b` and `c`. Each operator that
+# builds an event names all three fields, because the neutral operators read them.
 SUM = ".aggregate(dev, id: max(id), v: sum(v))"
-TOTAL = ".aggregate(id: max(id), v: [count(), sum(v)])"
+TOTAL = ".aggregate(id: max(id), dev: null, v: [count(), sum(v)])"
 HOURS = f"Hour = R .partition_by(dev) .window(1h){SUM}\n"
 PAIR = ".emit(dev: a.dev, id: [a.id, b.id], v: a.v + (b.v ?? 0))"
-COUNT = ".aggregate(id: last(id), v: count())"
+COUNT = ".aggregate(id: last(id), dev: null, v: count())"
 BERLIN = 'zone: "Europe/Berlin"'
 RULES = {
     "filter": "S = R .where(v > 3) .emit(id, dev: topic(1), v)",
     "rollup": f"{HOURS}Half = Hour .partition_by(dev) .window(12h){SUM}\nS = Half .partition_by() .window(1d){TOTAL}",
     "zones": f"{HOURS}Day = Hour .partition_by(dev) .window(1d, {BERLIN}){SUM}\n"
-    f"S = Day .partition_by(dev) .window(months: 1, {BERLIN}).aggregate(dev, v: collect(v))",
+    f"S = Day .partition_by(dev) .window(months: 1, {BERLIN}).aggregate(id: null, dev, v: collect(v))",
     "sliding": f"Slide = R .partition_by(dev) .window(2h, sliding: 1h){SUM}\nS = Slide .partition_by() .window(6h, sliding: 3h){TOTAL}",
     "empty windows": f"Hour = R .partition_by(dev) .window(1h, keep: 3h){SUM}\nS = Hour .partition_by() .window(6h){TOTAL}",
     "groups": f"Hour = R .window(1h).partition_by(dev){SUM}\nS = Hour .partition_by() .window(4h, align: 1h){TOTAL}",
     "released events": f"Held = R .partition_by(dev) .window(2h)\nS = Held .partition_by() .window(4h){TOTAL}",
-    "time-weighted": f"{HOURS}S = Hour .partition_by(dev) .window(6h, keep: 1d).aggregate(dev, v: time_avg(v))",
+    "time-weighted": f"{HOURS}S = Hour .partition_by(dev) .window(6h, keep: 1d).aggregate(id: null, dev, v: time_avg(v))",
     "sessions": f"Visit = R .partition_by(dev) .window(session: 1h){SUM}\nS = Visit .partition_by() .window(6h){TOTAL}",
     "counts": f"{HOURS}Three = Hour .partition_by(dev) .window(3){SUM}\nS = Three .partition_by() .window(6h){TOTAL}",
     "trailing": f"{HOURS}Recent = Hour .partition_by(dev) .window(last: 3h){SUM}\nS = Recent .partition_by() .window(6h){TOTAL}",
     "running": f"Run = R .partition_by(dev) .window(while: v > 4){SUM}\nS = Run .partition_by(dev) {SUM}",
     "changes": "S = R .partition_by(dev) .emit(id, dev, v: v - prev(v)) .changed(v > 0) .throttle(2h) .debounce(1h)",
-    "topics": "Hour = R .partition_by(topic(1)) .window(1h).aggregate(id: max(id))\n"
-    "S = Hour .partition_by(topic(1)) .window(6h).aggregate(dev: topic(1), v: count())",
+    "topics": "Hour = R .partition_by(topic(1)) .window(1h).aggregate(id: max(id), dev: null, v: null)\n"
+    "S = Hour .partition_by(topic(1)) .window(6h).aggregate(id: null, dev: topic(1), v: count())",
     "merge": f"{HOURS}Both = merge(Hour, P) .where(v > 1)\nS = Both .partition_by() .window(3h){TOTAL}",
     "lookup": f"{HOURS}S = P .lookup(Hour, dev).emit(id, dev, v: Hour.v) .partition_by() .window(3h){TOTAL}",
     "join": f"S = join(stream a = R, stream b = P).on(dev).window(2h) .where(a.v > 1) {PAIR}",
@@ -65,14 +66,15 @@ RULES = {
     "absence": f"Lost = R as a -> not P.partition_by(dev).within(2h) {PAIR}\nS = Lost .partition_by() .window(6h){COUNT}",
     "window sequence": f"{HOURS}Rise = Hour as a -> Hour where v > a.v as b.partition_by(dev).within(2h) {PAIR}\n"
     f"S = Rise .partition_by() .window(6h){COUNT}",
-    "timer": f"Tick = timer(1h) .emit(id: now(), v: 1)\nBoth = merge(Tick, R) .where(v > 0)\nS = Both .partition_by() .window(3h){COUNT}",
+    "timer": f"Tick = timer(1h) .emit(id: now(), dev: null, v: 1)\nBoth = merge(Tick, R) .where(v > 0)\nS = Both .partition_by() .window(3h){COUNT}",
 }
 
 # ---- Neutral operators ----
-# In `text`, KEY restores the partition key. `declares` is added to the program. `applies` selects the places.
+# In `text`, KEY restores the partition key, and PARTS lists the ids of the steps or sides. `declares` is added to the
+# program. `applies` selects the places.
 Neutral = collections.namedtuple("Neutral", "text declares applies", defaults=("", lambda place: True))
 Place = collections.namedtuple("Place", "rule clock before key")  # `before` is the stream up to this position.
-UNIQUE = "[id, dev, event_time(), a.id, b.id, c.id]"
+UNIQUE = "[id, dev, event_time()PARTS]"
 ROWS = 'stream Rows = Row.from(mq, topic: "rows/+")'
 SPLIT = "\nstream REST = HEAD KEY"  # Continues the chain in a new stream.
 
@@ -85,6 +87,13 @@ def is_in_order(place):
 def allows_sorting(place):
     """A lookup in rows with a time waits for the watermark. The order of these rules' results shows arrival order."""
     return place.clock != "disordered" or place.rule not in ("filter", "topics", "timer")
+
+
+def allows_limit(place):
+    """The compiler refuses a limit on the events of a window, because it would not restart with the window."""
+    return (
+        place.rule != "released events" or not re.search(r"^Held|\.window", place.before) or "aggregate" in place.before
+    )
 
 
 def follows(pattern):
@@ -111,7 +120,7 @@ NEUTRAL = {
     "partition_by": [Neutral(".partition_by(id) KEY", applies=lambda place: place.key)],
     "window": [Neutral(".window(1)" + SPLIT, applies=lambda place: is_in_order(place) and place.rule == "filter")],
     "distinct": [Neutral(f" KEY.distinct({UNIQUE})")],
-    "limit": [Neutral(" KEY.limit(1000000000)")],
+    "limit": [Neutral(" KEY.limit(1000000000)", applies=allows_limit)],
     "first": [Neutral(f".emit().partition_by({UNIQUE}).first()" + SPLIT)],
     "changed": [Neutral(f" KEY.changed({UNIQUE})", applies=is_in_order)],
     "lookup": [
@@ -186,9 +195,10 @@ def variants_of(rule, clock):
         for position in range(1, len(chain) + 1):
             before, after = " ".join(chain[:position]), "".join(chain[position:])
             key = "".join(re.findall(r"\.partition_by\((?:\w*|topic\(1\))\)", before)[-1:])
+            parts = "" if ".emit" in before else "".join(f", {p}.id" for p in re.findall(r"\b[abc]\b(?!\.)", chain[0]))
             for operator, neutrals in NEUTRAL.items():
                 for neutral in (n for n in neutrals if n.applies(Place(rule, clock, before, key))):
-                    text = neutral.text.replace(" KEY", key or ".partition_by()")
+                    text = neutral.text.replace(" KEY", key or ".partition_by()").replace("PARTS", parts)
                     text = text.replace("REST", name).replace("HEAD", "Head")
                     changed = f"stream {'Head' if 'HEAD' in neutral.text else name} = {before}{text}{after}"
                     yield operator, "\n".join([neutral.declares, *plain[:index], changed, *plain[index + 1 :]])

@@ -1,4 +1,4 @@
-"""Generates programs from grammar.txt, and removes the parts that do not compile."""
+"""Generates programs from grammar.txt, and repairs the parts that do not compile."""
 import pathlib
 import re
 
@@ -43,6 +43,11 @@ EXPRESSION_DEPTH_MAX = 3
 ONCE_PER_STREAM = [".window(", ".aggregate("]
 PLACEHOLDER = re.compile(r"<(=?)([a-z_]+)(\?*)>")
 CHANCES = {"": 1, "?": 0.4, "??": 0.15}
+
+# repair() adds these texts where the compiler requires them.
+REQUIRED_ARGUMENTS = {"E131": ["allowed_lateness: 0s", "idle: null"], "E132": ["keep: 1d"], "E133": ["expires: null"]}
+SHARED_KEY = ".partition_by()"
+BUILDER = re.compile(r"    \.(aggregate|select|emit( as \w+ )?)\([^*)]")  # An operator that drops the other fields.
 
 
 def read_grammar():
@@ -194,12 +199,45 @@ class Generator:
         return self.rng.choice([f"[{', '.join(terms)}]", " + ".join(terms), " or ".join(terms)])
 
 
-def remove_lines(program, numbers):
-    """Removes lines, counted from 1. Removing the first line of a declaration removes the whole declaration."""
+def add_argument(line, argument):
+    return line.removesuffix(")") + f", {argument})"
+
+
+def has_item(line, name):
+    """Ignores the arguments of calls and the elements of arrays and maps."""
+    items, count = line.partition("(")[2], 1
+    while count:
+        items, count = re.subn(r'"[^"]*"|[(\[{][^()\[\]{}"]*[)\]}]', "", items)
+    return re.search(rf"(^|, ){name}[,:)]", items)
+
+
+def missing_texts(lines, at, code, message):
+    """Returns the texts that the error on `lines[at]` requires, each with the index of its line."""
+    if code == "E115" and "mix the devices" in message:
+        return {(at - (lines[at].startswith("    .aggregate") and lines[at - 1].startswith("    .window")), SHARED_KEY)}
+    if field := re.search(r"has no field `(\w+)`", message):
+        return {
+            (i, f"{field[1]}: null") for i in range(at) if BUILDER.match(lines[i]) and not has_item(lines[i], field[1])
+        }
+    return {(at, text) for text in REQUIRED_ARGUMENTS.get(code, []) if f"`{text.partition(':')[0]}`" in message}
+
+
+def repair(program, errors):
+    """Adds missing arguments, keys and fields, and removes the other lines with errors.
+
+    Removing the first line of a declaration removes the whole declaration.
+    """
+    lines, added, removed = program.splitlines(), set(), set()
+    for error in errors:
+        texts = missing_texts(lines, error["line"] - 1, error["code"], error["message"])
+        added |= texts
+        removed |= set() if texts else {error["line"] - 1}
+    for at, text in sorted(added):
+        lines[at] = f"    {text}\n{lines[at]}" if text == SHARED_KEY else add_argument(lines[at], text)
     remaining, declaration = [], None
-    for number, line in enumerate(program.splitlines(keepends=True), 1):
+    for at, line in enumerate(lines):
         if not line.startswith(" "):
-            declaration = number
-        if number not in numbers and declaration not in numbers:
-            remaining.append(line)
+            declaration = at
+        if at not in removed and declaration not in removed:
+            remaining.append(line + "\n")
     return "".join(remaining)

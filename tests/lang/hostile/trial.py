@@ -19,7 +19,7 @@ import traffic
 import vocabulary
 
 PROGRAMS_PER_SEED = 10  # They share an event file and each process of `perun check`, which saves most of the time.
-REPAIRS_MAX = 8
+REPAIRS_MAX = 16
 # A valid program can exceed these limits. For example, a short window has millions of results after a jump in time.
 CPU_SECONDS_MAX = {"check": 120, "simulate": 5}
 OUTPUT_BYTES_MAX = 3 << 20
@@ -119,16 +119,16 @@ class Trial:
         return {name: report for single in names for name, report in self.check([single], flags).items()}
 
     def compile(self, names):
-        """Removes the lines with errors until the programs compile. Returns the names of those that do."""
+        """Repairs the programs until they compile. Returns the names of those that do."""
         valid = []
         for _ in range(REPAIRS_MAX):
             reports, names = self.check(names), []
             for name, report in reports.items():
                 if report["valid"]:
                     valid += [name] if report["streams"] else []
-                elif lines := {d["line"] for d in report["diagnostics"] if d["code"][0] == "E" and d.get("line")}:
+                elif errors := [d for d in report["diagnostics"] if d["code"][0] == "E" and d.get("line")]:
                     path = self.folder / name
-                    repaired = programs.remove_lines(path.read_text(), lines)
+                    repaired = programs.repair(path.read_text(), errors)
                     path.unlink()  # Overwriting a file makes some file systems flush it.
                     path.write_text(repaired)
                     names.append(name)
