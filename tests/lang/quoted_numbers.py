@@ -80,17 +80,18 @@ class Generator(random_programs.Generator):
 
     def make_expression(self, source):
         n, c = self.number(), self.truth()
+        varying = [text for text in (n, c) if re.search(r"\b[vwk]\b", text)]  # `changed` refuses a constant.
         if self.random.random() < 0.1:
             return "A as a -> B where v %s a.v as b .within(30s).emit(a: a.w, b: b.w)" % self.pick(
                 ">", "<=", *self.without_words("!=")
             )
         return source + self.pick(
             ".where(%s).emit(r: %s, c: %s)" % (c, n, self.truth()),
-            ".changed(%s).emit(w)" % self.pick("v", n, c, "v, by: 2"),
+            ".changed(%s).emit(w)" % self.pick("v", *varying, "v, by: 2"),
             ".select(v, k).changed()",
             ".emit(d: v - prev(v), up: latest(v) > latest(k), total: (prev(total) ?? 0) + %s)" % n,
             ".window(while: %s).aggregate(n: count())" % self.pick("v", c),
-            ".window(20s).aggregate(sum: sum(%s), share: time_avg(%s), top: max(v))" % (n, c),
+            ".window(20s, keep: 1d).aggregate(sum: sum(%s), share: time_avg(%s), top: max(v))" % (n, c),
             ".alarm(when: %s, for: 1s).emit(transition)" % c,
         )
 
