@@ -155,7 +155,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     static struct oracle o;
     struct expression_source bytes = {.data = data, .size = size, .nodes_left = NODES_MAX};
     struct text_builder event = {0}, source = {0}, expected = {0};
-    struct vpl_options options = {.mode = VPL_SIMULATE};
+    /* An expression that a new rule must not have is still evaluated in a deployed rule. */
+    struct vpl_options options = {.mode = VPL_SIMULATE, .was_accepted = true};
     struct diag_list why = {0};
     struct program *program = NULL;
     o.is_undecided = false;
