@@ -20,14 +20,16 @@ import reference  # noqa: E402
 
 TIMEOUT_S = 600  # Timeout per program. It only guards against hangs, so it allows for a busy machine.
 TYPES = ["A", "B", "C"]
+# The compiler refuses to read a field that an upstream operator has dropped, so a stream with readers keeps these.
+FIELDS, LAST_FIELDS = "k, s, v, w, ts", "k: last(k), s: last(s), v: last(v), w: last(w), ts: last(ts)"
 DERIVED_STREAMS = {  # Derived streams that deliver an input a second time, either immediately or after a delay.
     "High": "A.where(w > 50)",
     "Low": "A.where(w < 70)",
-    "Named": "B.where(k is not null).emit(k, s, w, n: 1)",
-    "Sums": "A.window(2).aggregate(k: last(k), s: last(s), w: avg(w))",
+    "Named": "B.where(k is not null).emit(k, s, v, w, ts, n: 1)",
+    "Sums": "A.window(2).aggregate(k: last(k), s: last(s), v: last(v), w: avg(w), ts: last(ts))",
     "Held": "B.debounce(2s)",
-    "EachA": "A.partition_by(k).window(5s).aggregate(k, s: last(s), w: avg(w))",
-    "EachB": "B.partition_by(k).window(5s).aggregate(k, s: first(s), w: sum(w)).where(w > 10)",
+    "EachA": "A.partition_by(k).window(5s).aggregate(k, s: last(s), v: last(v), w: avg(w), ts: last(ts))",
+    "EachB": "B.partition_by(k).window(5s).aggregate(k, s: first(s), v: first(v), w: sum(w)).where(w > 10)",
 }
 
 
@@ -39,6 +41,7 @@ class Generator:
         self.only = only
         self.has_sources = False
         self.reads_window = False  # The current stream may read the events of a window.
+        self.is_rollup = False  # It may read the results of a time window, whose boundaries it must not straddle.
         self.lateness_ms = None
         self.delay_ms_max = 15000
         self.omits_idle = False  # No operator may wait for a time, and a silence releases the waiting events.
@@ -101,12 +104,11 @@ class Generator:
                 "percentile(w, %d)" % self.pick(0, 33, 90, 100),
                 "collect(%s)" % x,
             ]
-        return ".aggregate(%s)" % ", ".join(
-            "r%d: %s" % (i, self.random.choice(calls)) for i in range(self.random.randrange(1, 5))
-        )
+        items = ["r%d: %s" % (i, self.random.choice(calls)) for i in range(self.random.randrange(1, 5))]
+        return ".aggregate(%s%s)" % (", ".join(items), self.maybe(", " + LAST_FIELDS, 0.4))
 
     def window(self):
-        n, d = self.random.randrange(1, 6), self.pick(1, 2, 5, 10, 30)
+        n, d = self.random.randrange(1, 6), self.pick(1, 10, 30, *[2, 5] * (not self.is_rollup))
         return self.pick(
             ".window(%d)" % n,
             ".window(%d, sliding: %d)" % (n, self.random.randrange(1, 7)),
@@ -115,7 +117,7 @@ class Generator:
             ".window(session: %ds)" % d,
             ".window(while: %s)" % self.pick("s", "k"),
             '.window(%ds, align: "first")' % d,
-            ".window(%ds, align: %dms)" % (d, self.random.randrange(2000)),
+            ".window(%ds, align: %dms)" % (d, 0 if self.is_rollup else self.random.randrange(2000)),
             ".window(%ds, keep: %ds)" % (d, d * self.random.randrange(1, 4)),
         )
 
@@ -127,7 +129,7 @@ class Generator:
             return ".window(last: %s)" % size + self.aggregate(True, ["w", "w - avg(w)", "v ?? last(s)"])
         if self.random.random() < 0.2:
             window = self.window()
-            return window if "keep" not in window else ".window(7s)"
+            return window if "keep" not in window else ".window(30s)"
         return (
             self.window()
             + self.maybe(".partition_by(%s)" % self.pick("k", "s"), 0.15)
@@ -162,16 +164,23 @@ class Generator:
         ]
 
     def program(self):
-        streams = self.sources()
+        streams, readable = self.sources(), []
         for i in range(self.random.randrange(1, 4)):
             kind = "recall" if self.omits_idle else self.random.choice(self.only)
             # The reference does not decide which events are late for a join or sequence. late_events.vpl covers that.
             if kind not in ("window", "recall", "lookup") and self.lateness_ms is not None:
                 self.delay_ms_max = self.lateness_ms
-            source = self.pick(*TYPES[:2] * 2, "High" if self.omits_idle else "EachA", *["S%d" % j for j in range(i)])
+            source = self.pick(*TYPES[:2] * 2, "High" if self.omits_idle else "EachA", *readable)
             self.reads_window = source[0] == "S" and any(".window" in s and ".aggregate" not in s for s in streams)
-            source += ".partition_by()" * (source not in TYPES)
-            streams.append("stream S%d = %s" % (i, getattr(self, "make_" + kind)(source)))
+            self.is_rollup = source not in TYPES
+            source += ".partition_by()" * self.is_rollup
+            text = getattr(self, "make_" + kind)(source)
+            if kind != "join" and ".partition_by" not in text.split(".window")[0]:  # The keys share the window.
+                text = re.sub(r"(?=\.window\([^)]*\)\.partition_by)", ".partition_by()", text)
+            streams.append("stream S%d = %s" % (i, text))
+            last_built = re.split(r"\.(?:select|emit|aggregate)(?=\()", text)[1:][-1:]
+            if all(FIELDS in items or LAST_FIELDS in items for items in last_built) and not re.search(r"align: [1-9]", text):
+                readable.append("S%d" % i)
         # Declare each derived stream at a random position, before or after its readers.
         for name, definition in DERIVED_STREAMS.items():
             if re.search(r"\b%s\b" % name, "\n".join(streams)):
@@ -193,16 +202,16 @@ class Generator:
     def make_recall(self, source):
         d = self.pick("1s", "3s", "10s")
         steps = [
-            ".select(k, s, v, w, d: w - prev(w))",
-            ".select(k, s, w, n: (prev(n) ?? 0) + 1)",
-            ".select(k, s, v, w, total: (prev(total) ?? 0) + v)",
+            ".select(%s, d: w - prev(w))" % FIELDS,
+            ".select(%s, n: (prev(n) ?? 0) + 1)" % FIELDS,
+            ".select(%s, total: (prev(total) ?? 0) + v)" % FIELDS,
             ".where(w > (%s ?? 0))" % self.previous(),
-            ".emit(k, s, w, d: v - %s, p: %s)" % (self.previous(), self.previous()),
-            ".emit(k, s, w, p: %s, q: %s)" % (self.previous(), self.previous()),
+            ".emit(%s, d: v - %s, p: %s)" % (FIELDS, self.previous(), self.previous()),
+            ".emit(%s, p: %s, q: %s)" % (FIELDS, self.previous(), self.previous()),
             ".changed(%s)" % self.pick("", "v", "k, s", "v > 3"),
-            ".select(v, k).changed(%s)" % self.pick("", "by: 2"),
             ".changed(%s)" % self.pick("w, by: 5", "w, by: 0.5", "v, by: 0.1", "v, by: 1.3"),
         ]
+        whole_event = ".select(v, k).changed(%s)" % self.pick("", "by: 2")
         if not self.omits_idle:
             steps += [".changed(s, every: %s)" % d, ".debounce(%s)" % d, ".throttle(%s)" % d]
         return (
@@ -211,7 +220,7 @@ class Generator:
                 self.maybe(".partition_by(%s)" % self.pick("k", "s", ""), 0.4) + self.random.choice(steps)
                 for _ in range(self.random.randrange(1, 4))
             )
-            + self.maybe(self.windowed(), 0 if self.omits_idle else 0.3)
+            + (self.maybe(self.windowed(), 0 if self.omits_idle else 0.3) or self.maybe(whole_event, 0.2))
         )
 
     # ---- Joins and lookups ----
@@ -230,7 +239,8 @@ class Generator:
         text = "join(%s%s)" % (", ".join(sides), self.maybe("?", 0.4 if len(sides) == 2 else 0))
         text += ".on(%s)" % " and ".join(conditions) if conditions else ""
         window = self.maybe(".window(%ds)" % self.pick(1, 5, 20))
-        text += window or ".window(1m)" * any(side.split()[-1] in TYPES for side in sides)
+        window = window or ".window(1m)" * (self.has_sources and any(side.split()[-1] in TYPES for side in sides))
+        text += window
         part = self.random.choice(names)
         return text + self.pick(
             "",
@@ -239,7 +249,7 @@ class Generator:
             ".select(a: %s, k)" % part,
             '.where(%s.s == "x")' % part,
             ".partition_by().debounce(3s).emit(w: %s.w, s)" % part,
-            ".partition_by(k)" + self.aggregate(False),
+            ".partition_by(k)" + self.aggregate(False) if not window else "",
         )
 
     def make_lookup(self, source):
@@ -301,6 +311,11 @@ class Generator:
             conditions.append(self.maybe(own.replace("@", self.pick(*loops)), 0.3))
         return self.maybe(" where ", any(conditions)) + " and ".join(filter(None, conditions))
 
+    def negation(self, sources: list[str], correlation: str) -> str:
+        """A negation of a step's source must let some events pass, or the sequence could never match."""
+        source = self.pick(*TYPES)
+        return source + correlation + (" and w < 50" if correlation else " where w < 50") * (source in sources)
+
     def make_pattern(self, _source):
         """Generates a sequence with inferred keys, counted steps, aggregates over loops, `.strict()` and `.once()`."""
         names, loops, steps = "abcd"[: self.pick(1, 2, 2, 3, 3, 4)], [], []
@@ -315,11 +330,12 @@ class Generator:
             condition = self.correlation(names[: i + (name in loops)], loops, key)
             steps.append("%s%s%s as %s" % (self.pick(*sources), count, condition, name))
             if i + 1 < len(names) and self.random.random() < 0.15:
-                steps.append("not %s%s" % (self.pick(*TYPES), self.correlation(names[: i + 1], loops, key)))
-        negation = self.pick(*TYPES) + self.correlation(names, [], key)
+                steps.append("not " + self.negation(sources, self.correlation(names[: i + 1], loops, key)))
+        negation = self.negation(sources, self.correlation(names, [], key))
         text = " -> ".join(steps) + self.maybe(self.pick(" .not(%s)", " -> not %s") % negation, 0.25 * (len(names) > 1))
-        text += " .within(%ds)" % self.pick(10, 30, 90) + self.maybe(".partition_by(%s)" % self.pick("s", ""), 0.4)
-        text += self.maybe(".strict()", 0.25) + self.maybe(".once()", 0.25)
+        modifiers = self.maybe(".strict()", 0.25) + self.maybe(".once()", 0.25)
+        partition = self.maybe(".partition_by(%s)" % self.pick("s", ""), 1 if modifiers and "==" in text else 0.4)
+        text += " .within(%ds)" % self.pick(10, 30, 90) + partition + modifiers
         if loops:
             text += self.maybe(".where(sum(%s.w) > 40)" % self.pick(*loops), 0.2) + self.maybe(".debounce(1s)", 0.1)
         values = [name + ".w" for name in names] + [self.loop_value(name) for name in loops * 2]

@@ -6,7 +6,7 @@
 #include "tests/unit/test.h"
 
 #define FROM "stream S = R.from(M, topic: \"in\")"
-#define FROM_TIMED(lateness) "stream S = R.from(M, topic: \"in\", time: at, allowed_lateness: " lateness ")"
+#define FROM_TIMED(lateness) "stream S = R.from(M, topic: \"in\", time: at, allowed_lateness: " lateness ", idle: null)"
 #define START_MS UINT64_C(1772323200000)
 #define MUCH_MEMORY (1u << 24)
 

@@ -376,7 +376,7 @@ TEST(the_wall_clock_alone_does_not_move_the_watermark)
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
                          "stream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 1s, max_ahead: "
-                         "1m).changed(ts).emit(ts).to(Mq, topic: \"out\")\n"));
+                         "1m, idle: null).changed(ts).emit(ts).to(Mq, topic: \"out\")\n"));
     rig.now_ms = 5000000;
     CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":4990000}"), "");
     CHECK_INT(rig.result.outcome, PIPELINE_PASSED); /* The event is buffered until the watermark reaches it. */
@@ -643,7 +643,7 @@ TEST(operator_statistics_use_vpl_names)
 TEST(each_operator_counts_its_late_events)
 {
     struct rig rig;
-    CHECK(rig_open(&rig, MQ "stream In = E.from(Mq, topic: \"a\", time: ts)\n"
+    CHECK(rig_open(&rig, MQ "stream In = E.from(Mq, topic: \"a\", time: ts, allowed_lateness: 0s, idle: null)\n"
                             "stream W = In.window(100ms).aggregate(n: count())\nstream C = In.changed(ts)\n"));
     static const char *const events[] = {"{\"ts\":150}", "{\"ts\":140}", "{}", "{\"ts\":99}"};
     for (size_t i = 0; i < ARRAY_COUNT(events); i++) (void)send_input(&rig, 0, "a", events[i]);
