@@ -215,6 +215,10 @@ LOOK_ALIKES = [
         ".window(1h)" + COUNT + '\nstream T = S.window(1d, zone: "Asia/Kolkata")',
         [3, 3],
     ),
+    *(
+        (f'\nstream T = Q.from(mq, topic: "{topic}")', "`+` for `*`", '\nstream T = Q.from(mq, topic: "a->b")', ALL)
+        for topic in ["plant/*/x", "plant.>"]
+    ),
     (".changed(id, P)", "`by: 0.5`", '.changed(site, PLANT)\nconst PLANT = "north"', [0]),
     (
         "\nstream T = S as a -> S where id == 1 as b .not(S where id == 1).partition_by().within(1d)",
