@@ -58,7 +58,7 @@ MISTAKES = [
     (".changed(site, 2 * 5m)", ".changed(site, {1})", ALL),
     (".window(1d).aggregate(x: count(x > 1))", ".window(1d).aggregate(x: {0})", [4]),
     (".window(1d).aggregate(x: count(if x > 1 then 1 else 0))", ".window(1d).aggregate(x: {0})", [4]),
-    ('.window(1d).aggregate(x: count(contains([1], x)))', ".window(1d).aggregate(x: {0})", [1]),
+    (".window(1d).aggregate(x: count(contains([1], x)))", ".window(1d).aggregate(x: {0})", [1]),
     (".window(1d).aggregate(x: count(f(x)))\nfn f(v): v > 1", ".window(1d).aggregate(x: {0})\nfn f(v): v > 1", [4]),
 ]
 # These mistakes are only probable, so they cause warning W035.
@@ -110,11 +110,21 @@ LOOK_ALIKES = [
     ('.distinct("id")', "string literal", '.distinct(["oven", id])', [0, 1]),
     ('.distinct("device.id")', "string literal", '.partition_by("total").limit(1)', [0]),
     ('.partition_by(["site", "id"]).limit(1)', "string literal", '.emit(x).partition_by("id").limit(1)', [0]),
-    (".window(6).aggregate(x: count(not id))", "`sum(not id) ?? 0`", ".window(6).aggregate(x: count(if id then x else null))", [3]),
+    (
+        ".window(6).aggregate(x: count(not id))",
+        "`sum(not id) ?? 0`",
+        ".window(6).aggregate(x: count(if id then x else null))",
+        [3],
+    ),
     (".window(6).emit(x: avg(x))", "array", ".emit(a: [x, 0]).window(6).emit(x: max(a))", ALL),
     (".window(6).emit(x: avg(x * 2))", "array", ".window(6).emit(x: x * max(A))\nconst A = [1]", ALL),
     (".window(6).where(max(R.x) > 1)", "array", ".window(6).emit(x: avg(x))\nfn avg(v): v", ALL),
-    (".window(6)\nstream T = S.emit(x: avg(x))", "array", ".window(6).emit(a: f(x))\nstream T = S.emit(x: max(a))\nfn f(v): [v]", ALL),
+    (
+        ".window(6)\nstream T = S.emit(x: avg(x))",
+        "array",
+        ".window(6).emit(a: f(x))\nstream T = S.emit(x: max(a))\nfn f(v): [v]",
+        ALL,
+    ),
     (
         STEPS + "join(A, B).on(site).window(30m).partition_by()" + COUNT,
         "never reset",
@@ -137,7 +147,12 @@ LOOK_ALIKES = [
         ALL,
     ),
     *(
-        (f".lookup(L, id).where(x > L.limt)\n{table}", "`limit`", f".lookup(L, id).where(x > {limit})\n{table}", [3, 4, 5])
+        (
+            f".lookup(L, id).where(x > L.limt)\n{table}",
+            "`limit`",
+            f".lookup(L, id).where(x > {limit})\n{table}",
+            [3, 4, 5],
+        )
         for table, limit in [
             ('table L = csv("limits.csv")', "(L.limit2 ?? L.limit)"),
             ('table L = json("limits.json")', "coalesce(L.limit2, L.limit)"),
@@ -170,7 +185,11 @@ LOOK_ALIKES = [
         for fault, rule, values in [
             (".where(x < 3).alarm(when: x < 3)", ".where(x < 4).alarm(when: x < 3)", [3]),
             (".where(3 > R.x).alarm(when: x <= 3)", ".where(x <= 3).alarm(when: x < 3)", [3]),
-            (".where(x < 3).alarm(when: x < 1, clear: x >= 3)", ".where(x <= 3).alarm(when: x < 1, clear: x >= 3)", [3]),
+            (
+                ".where(x < 3).alarm(when: x < 1, clear: x >= 3)",
+                ".where(x <= 3).alarm(when: x < 1, clear: x >= 3)",
+                [3],
+            ),
             (".where(x < 3).alarm(when: x < 3 or id)", ".where(x < 3).alarm(when: x < 3 and id)", [2]),
             (".where(x < 3).alarm(when: not (x >= 3))", ".where(x < 3).alarm(when: x < 1, clear: x > 3 or id)", [1]),
             (
@@ -242,7 +261,12 @@ LOOK_ALIKES = [
     (YEAR.format(1, "-29d"), "varying days", YEAR.format(1, "-1d"), ["1969-12-31"]),
     (YEAR.format(12, "-320d"), "align: 45d", YEAR.format(12, "-307d"), ["1969-02-28"]),
     (YEAR.format(3, "31d"), "varying days", YEAR.format(6, "31d"), ["1969-08-01"]),
-    ('.to(mq, topic: "o/${-x ** 2}")', "`-(t ** 2)`", ".where(x == 2).emit(x: -x ** 3 + 2 ** -x + 1 - x ** 2)", [-10.75]),
+    (
+        '.to(mq, topic: "o/${-x ** 2}")',
+        "`-(t ** 2)`",
+        ".where(x == 2).emit(x: -x ** 3 + 2 ** -x + 1 - x ** 2)",
+        [-10.75],
+    ),
     (
         ".emit(n: f(x != 2, prev(n)))\nfn f(on, was):\n if on: return (was ?? 5) + 1",
         "return `5`",

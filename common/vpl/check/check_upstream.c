@@ -499,7 +499,8 @@ void check_alarm_inputs(struct checker *c, const struct stream_state *state)
         hint = front_format(c->front, "use `event_time()`: %s",
                             front_corrected(c->front, cause->from, cause->to, "event_time()"));
     else if (lost.length > 0)
-        hint = front_format(c->front, "first pass `%.*s` to the alarm unchanged, then %s", TEXT_ARGS(lost), hint);
+        hint = front_format(c->front, "first pass `%.*s` to the alarm unchanged, then move it into `%s`",
+                            TEXT_ARGS(lost), name);
     report(c->front, E119, condition->at, hint,
            "the alarm would miss changes of `%.*s%s`, because %s on %s reads it only when an event arrives",
            TEXT_ARGS(is_clock ? TEXT("now") : cause->name), is_clock ? "()" : "",
