@@ -235,7 +235,12 @@ LOOK_ALIKES = [
         [3, 3],
     ),
     *(
-        (f'\nstream T = Q.from(mq, topic: "{topic}")', "`+` for `*`", '\nstream T = Q.from(mq, topic: "a->b")', ALL)
+        (
+            f'\nstream T = Q.from(mq, topic: "{topic}")',
+            "`+` for `*`",
+            '.emit(x)\nstream T = Q.from(mq, topic: "a->b")',
+            ALL,
+        )
         for topic in ["plant/*/x", "plant.>"]
     ),
     (".changed(id, P)", "`by: 0.5`", '.changed(site, PLANT)\nconst PLANT = "north"', [0]),

@@ -490,6 +490,7 @@ void check_alarm_inputs(struct checker *c, const struct stream_state *state)
         front_format(c->front, "move it into `%s`: %s%s", name, corrected_alarm(c, state, condition, text, &found),
                      is_clock ? ", or use `event_time()`" : "");
     struct text lost = find_lost_field(c, state, &found.expansion);
+    enum vpl_kind kind;
     if (expiring != NULL)
         hint = occurrence_hint(c, state->alarm, expiring->name);
     else if (found.expansion.hidden != NULL)
@@ -498,9 +499,11 @@ void check_alarm_inputs(struct checker *c, const struct stream_state *state)
     else if (found.expansion.stamp != NULL)
         hint = front_format(c->front, "use `event_time()`: %s",
                             front_corrected(c->front, cause->from, cause->to, "event_time()"));
-    else if (lost.length > 0)
+    else if (lost.length > 0 && state->input_shape != NULL && !shape_get(state->input_shape, lost, &kind))
         hint = front_format(c->front, "first pass `%.*s` to the alarm unchanged, then move it into `%s`",
-                            TEXT_ARGS(lost), name);
+                            TEXT_ARGS(lost), name); /* The corrected line would read a missing field. */
+    else if (lost.length > 0)
+        hint = front_format(c->front, "first pass `%.*s` to the alarm unchanged, then %s", TEXT_ARGS(lost), hint);
     report(c->front, E119, condition->at, hint,
            "the alarm would miss changes of `%.*s%s`, because %s on %s reads it only when an event arrives",
            TEXT_ARGS(is_clock ? TEXT("now") : cause->name), is_clock ? "()" : "",
