@@ -28,7 +28,7 @@ stream Jump = In.partition_by(id).alarm(when: abs(p - prev(p)) > 5).select(p).to
 stream Mean = In.where(v > 0).partition_by(id).window(2).aggregate(mean: avg(v)).alarm(when: mean > 1).to(mq, topic: "o")
 stream Noisy = In.partition_by(id).alarm(when: is_noisy(), labels: {severity: "minor"}).to(mq, topic: "o")
 stream Clock = In.lookup(Limits, id).partition_by(id)
-    .alarm(when: Limits is not null and hour(now()) * 0 == 0 and latest(z) == topic(0), for: wait * 1ms).to(mq, topic: "o")
+    .alarm(when: Limits is not null and hour(now(), "UTC") * 0 == 0 and latest(z) == topic(0), for: wait * 1ms).to(mq, topic: "o")
 stream Pair = In where p == 10 as a -> In where p == 17 as b
     .within(1h).partition_by(id).alarm(when: b.p - a.p > 5).to(mq, topic: "o")
 stream Quiet = In.where(v > 0).partition_by(id).alarm(absent: 10ms).to(mq, topic: "o")
@@ -70,7 +70,7 @@ VALUES = {
     "Clock": {
         "when": {
             "Limits is not null": True,
-            "hour(now()) * 0": 0,
+            'hour(now(), "UTC") * 0': 0,
             "latest(z)": "forms",
             "topic(0)": "forms",
         },
