@@ -38,6 +38,11 @@ class Generator(random_programs.Generator):
     def without_words(self, *choices):
         return () if self.has_words else choices
 
+    def windowed(self, has_key: bool = False) -> str:
+        """An earlier stream may have a running aggregate, after which a window needs an aggregate of its own."""
+        text = super().windowed(has_key)
+        return text + self.aggregate(True) if self.is_rollup and ".aggregate" not in text else text
+
     def number(self, depth=2):
         if depth == 0:
             return self.pick("v", "v", "w", "k", "limit", "2", "0.5")

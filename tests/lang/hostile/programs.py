@@ -199,19 +199,19 @@ class Generator:
         return self.rng.choice([f"[{', '.join(terms)}]", " + ".join(terms), " or ".join(terms)])
 
 
-def add_argument(line, argument):
+def add_argument(line: str, argument: str) -> str:
     return line.removesuffix(")") + f", {argument})"
 
 
-def has_item(line, name):
+def has_item(line: str, name: str) -> bool:
     """Ignores the arguments of calls and the elements of arrays and maps."""
     items, count = line.partition("(")[2], 1
     while count:
         items, count = re.subn(r'"[^"]*"|[(\[{][^()\[\]{}"]*[)\]}]', "", items)
-    return re.search(rf"(^|, ){name}[,:)]", items)
+    return re.search(rf"(^|, ){name}[,:)]", items) is not None
 
 
-def missing_texts(lines, at, code, message):
+def missing_texts(lines: list[str], at: int, code: str, message: str) -> set[tuple[int, str]]:
     """Returns the texts that the error on `lines[at]` requires, each with the index of its line."""
     if code == "E115" and "mix the devices" in message:
         return {(at - (lines[at].startswith("    .aggregate") and lines[at - 1].startswith("    .window")), SHARED_KEY)}
@@ -222,7 +222,7 @@ def missing_texts(lines, at, code, message):
     return {(at, text) for text in REQUIRED_ARGUMENTS.get(code, []) if f"`{text.partition(':')[0]}`" in message}
 
 
-def repair(program, errors):
+def repair(program: str, errors: list[dict]) -> str:
     """Adds missing arguments, keys and fields, and removes the other lines with errors.
 
     Removing the first line of a declaration removes the whole declaration.
