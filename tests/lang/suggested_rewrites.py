@@ -60,6 +60,7 @@ MISTAKES = [
     (".window(1d).aggregate(x: count(if x > 1 then 1 else 0))", ".window(1d).aggregate(x: {0})", [4]),
     (".window(1d).aggregate(x: count(contains([1], x)))", ".window(1d).aggregate(x: {0})", [1]),
     (".window(1d).aggregate(x: count(f(x)))\nfn f(v): v > 1", ".window(1d).aggregate(x: {0})\nfn f(v): v > 1", [4]),
+    (".emit(hot: x > 1).window(1d).aggregate(x: count(hot))", ".emit(hot: x > 1).window(1d).aggregate(x: {0})", [4]),
 ]
 # These mistakes are only probable, so they cause warning W035.
 SUSPECTS = [
@@ -242,6 +243,12 @@ LOOK_ALIKES = [
             ALL,
         )
         for topic in ["plant/*/x", "plant.>"]
+    ),
+    (
+        "\nstream T = timer(1h).emit(x)",
+        "no field `x`",
+        "\nstream C = timer(1h)\nstream T = merge(C, S).where(x >= 0)",
+        ALL,
     ),
     (".changed(id, P)", "`by: 0.5`", '.changed(site, PLANT)\nconst PLANT = "north"', [0]),
     (

@@ -49,9 +49,17 @@ static void check_keys(struct checker *c, const struct event_shape *shape, const
 }
 
 /* ---- Aggregates ---- */
-/* True for a condition, and for a call of a function that tests one. */
-static bool is_test(const struct checker *c, const struct expr *expr)
+struct event_visit {
+    struct checker *c;
+    const struct stream_state *state;
+};
+
+/* True for a condition, for an item that stores one, and for a call of a function that tests one. */
+static bool is_test(const struct checker *c, const struct event_shape *shape, const struct expr *expr)
 {
+    enum vpl_kind kind;
+    if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_FIELD)
+        return shape != NULL && shape->is_exact && shape_get(shape, expr->name, &kind) && kind == KIND_BOOL;
     if (expr->kind != EXPR_CALL || expr->is_given) return expr_is_condition(expr);
     const struct fn_decl *function = map_get(&c->functions, expr->name);
     if (function == NULL) return expr->builtin != BUILTIN_COUNT && kind_of_builtin(expr->builtin) == KIND_BOOL;
@@ -62,24 +70,21 @@ static bool is_test(const struct checker *c, const struct expr *expr)
 /* `count` counts the values that are not null, so false and 0 count too. */
 static bool check_counted_condition(void *self, struct expr *expr)
 {
-    struct checker *c = self;
+    const struct event_visit *visit = self;
+    struct checker *c = visit->c;
     if (!is_call(expr, "count") || !expr->is_given || expr->operands.count != 1) return true;
     const struct expr *arg = expr->operands.items[0];
     bool is_choice = arg->kind == EXPR_IF;
     for (uint32_t i = 1; is_choice && i < 3; i++)
         is_choice = arg->operands.items[i]->kind == EXPR_LITERAL && !expr_is_null_literal(arg->operands.items[i]);
     if (is_choice) arg = arg->operands.items[0];
-    if (is_choice || is_test(c, arg))
+    if (is_choice || is_test(c, visit->state->input_shape, arg))
         report(c->front, E136, expr->at,
                front_format(c->front, "to count them, use `sum(%s) ?? 0`", check_source_line(c, arg->from, arg->to)),
                "`count` applied to a condition does not count the events that satisfy it");
     return true;
 }
 
-struct event_visit {
-    struct checker *c;
-    const struct stream_state *state;
-};
 /* True for a field that is not known to be a collection, and for arithmetic, which never gives one. */
 static bool may_be_number(const struct event_shape *shape, const struct expr *expr)
 {
@@ -208,11 +213,12 @@ void check_pitfalls(struct checker *c, struct stream_state *state, const struct 
     check_keys(c, state->input_shape, op);
     check_topic_after_window(c, state, op);
     if (op_is(op, OP_ID_AGGREGATE)) check_aggregate_of_join(c, state, op);
+    struct event_visit visit = {c, state};
     bool reads_window = (is_built || upstream_filter(op) != NULL) && follows_unaggregated_window(c, state, op);
     for (uint32_t i = 0; i < op->args.count; i++) {
         struct expr *value = op->args.items[i].value;
-        if (op_is(op, OP_ID_AGGREGATE)) expr_visit(value, check_counted_condition, c);
-        if (reads_window) expr_visit(value, check_function_of_array, &(struct event_visit){c, state});
+        if (op_is(op, OP_ID_AGGREGATE)) expr_visit(value, check_counted_condition, &visit);
+        if (reads_window) expr_visit(value, check_function_of_array, &visit);
         if (is_built) check_last_known(c, &op->args.items[i]);
     }
     if (is_built && has_prev && state->has_prev_filter)
