@@ -223,6 +223,7 @@ RIGHT = [
     DAILY + '.to(mq, topic: "valve", qos: 2, expires: NEVER)',
     DAILY + ".lookup(Plan, id: 1).alarm(clear_for: 1h)" + OPEN + PLAN,
     DAILY + '.to(log, topic: "reports").to(bus, topic: "reports").to(web, path: "/a").to(undeclared, topic: "a.b")',
+    source("in", connector="bus") + '.emit(t).to(bus, topic: "out.a")\nstream T = Q.from(bus, topic: "out.*")',
     "stream J = join(A, B).on(id)",
     ONE + OTHER + "\nstream J = join(S, B).window(1h).on(id)",
     ONE + "\nstream A = R.aggregate(id: 1, n: count())\nstream B = S.window(5).aggregate(id: 1, n: count())"

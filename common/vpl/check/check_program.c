@@ -50,8 +50,7 @@ static void warn_of_mismatches(struct front *front, const struct ast *ast, const
         feedback_describe_mismatch(&found[i], "", "", &message, &hint);
         /* A wildcard is usually meant for devices, and only happens to match the output. */
         struct text filter = found[i].link.receiver->inputs->from.topic;
-        bool is_exact =
-            memchr(filter.data, '#', filter.length) == NULL && memchr(filter.data, '+', filter.length) == NULL;
+        bool is_exact = strpbrk(front_format(front, "%.*s", TEXT_ARGS(filter)), "+#*>") == NULL;
         report(front, is_exact ? E136 : W042, at, front_format(front, "%s", text_builder_cstr(&hint)), "%s",
                text_builder_cstr(&message));
     }
