@@ -186,6 +186,12 @@ def streams_of(rule, clock):
     return [(name, re.split(r" (?=\.)", chain)) for name, chain in (line.split(" = ", 1) for line in lines)]
 
 
+def without_fields(text):
+    """The events of a timer have no fields, so a neutral operator reads their time instead."""
+    text = text.replace(", dev)", ", dev: now())").replace("[dev]", '{dev: "none"}').replace("id, dev, ", "")
+    return re.sub(r"\bid\b", "now()", text)
+
+
 def variants_of(rule, clock):
     """Yields the operator's name and the declarations for each neutral operator at each position."""
     streams = streams_of(rule, clock)
@@ -199,6 +205,7 @@ def variants_of(rule, clock):
             for operator, neutrals in NEUTRAL.items():
                 for neutral in (n for n in neutrals if n.applies(Place(rule, clock, before, key))):
                     text = neutral.text.replace(" KEY", key or ".partition_by()").replace("PARTS", parts)
+                    text = without_fields(text) if before == "timer(1h)" else text
                     text = text.replace("REST", name).replace("HEAD", "Head")
                     changed = f"stream {'Head' if 'HEAD' in neutral.text else name} = {before}{text}{after}"
                     yield operator, "\n".join([neutral.declares, *plain[:index], changed, *plain[index + 1 :]])
