@@ -39,6 +39,11 @@ RULES = {
         "stream J = join(A, B).on(site)<<|.window(1m)>>.emit(x: A.v)\n",
         ["to keep the results, add `.window(1m)` to the join on line 3; this resets no state"],
     ),
+    "mix": (
+        'stream S = R.from(mq, topic: "in/0")<<|.partition_by()>>.window(100).partition_by(site)\n'
+        "    .aggregate(x: sum(<<-v|(-v)>> ** 2))\n",
+        ["to keep the results, add `.partition_by()` before `window` on line 1", "on line 2; this resets no state"],
+    ),
     "hours": (
         'stream S = R.from(mq, topic: "in/0").aggregate(x: max(hour(ts<<|, "UTC">>)), n: count())\n',
         ['add `"UTC"` to `hour` on line 1; the state of `max(hour(ts))` in `S` is reset'],
