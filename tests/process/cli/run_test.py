@@ -235,7 +235,7 @@ def test_a_full_audit_file_replaces_the_previous_one(tmp_path, plant):
 def test_the_audit_file_has_one_line_for_each_edit_and_read(tmp_path, plant):
     with RunProcess(tmp_path, "site", "--watch") as site:
         save(site, plant.site / "total.vpl", scaled(10), "pipeline total: updated")
-        save(site, plant.site / "notes.vpl", "stream = (", "keeps its previous version")  # Sends the group unchanged.
+        save(site, plant.site / "notes.vpl", "stream = (", "is not running")  # Sends the group unchanged.
         for _ in range(20):
             assert site.api.get("pipelines/site/total/state").status == 200
         assert site.api.post("pipeline-groups/site/pause", {}, headers={"x-api-key": "0" * 64}).status == 200
