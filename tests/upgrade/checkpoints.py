@@ -19,7 +19,7 @@ WINDOWS = {
     "Tumbling": "1m, keep: 2m",
     "Sliding": "8s, sliding: 2s, keep: 10s",
     "FromFirst": '30s, align: "first", keep: 1m',
-    "Calendar": '1d, zone: "UTC"',
+    "Calendar": '1d, zone: "UTC", keep: 1d',
     "Count": "9",
     "CountSliding": "10, sliding: 2",
     "Session": "session: 5s",
@@ -103,7 +103,7 @@ stream Pattern = Any.emit(a: a.n, b: b.n, c: c.n)
 TIMES = {
     "processing_time": (")", "stream Ticks = timer(2s).emit(before: prev(now()))\n"),
     "event_time": (
-        ", time: ts).allowed_lateness(1s)",
+        ", time: ts, idle: null).allowed_lateness(1s)",
         "",
     ),
 }

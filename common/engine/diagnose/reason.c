@@ -96,29 +96,16 @@ static bool report_clause(struct pipeline *p, uint32_t stream, const struct prog
 static void report_clauses(struct pipeline *p, uint32_t stream, const struct program_clause *clauses, uint32_t count,
                            const struct event *event)
 {
-    struct work *work = &p->vm.work;
-    bool was_interrupted = work->is_interrupted;
-    uint64_t steps_left = work->steps_left, faults = work->faults, stream_faults = work->budgets[stream].faults;
-    uint64_t steps_granted = work->steps_granted, reread_bytes = work->reread_bytes;
+    struct vm_probe before = vm_begin_probe(&p->vm, LIMIT_EVALUATION_STEPS_MAX);
     uint32_t reported_branch = PROGRAM_NONE;
-    void (*on_print)(void *self, const struct value *args, uint32_t args_count) = p->vm.on_print;
-    work->mistyped = NULL; /* The first evaluation has already counted the values. */
-    p->vm.on_print = NULL; /* Suppress print(), which already ran in the first evaluation. */
-    work->steps_left = LIMIT_EVALUATION_STEPS_MAX;
     for (uint32_t i = 0; i < count; i++)
         if (clauses[i].branch != reported_branch && report_clause(p, stream, &clauses[i], event))
             reported_branch = clauses[i].branch;
     if (reported_branch == PROGRAM_NONE)
         report(p, stream,
-               &(struct pipeline_reason){.text = text_of(steps_left == 0 ? "the condition exceeded the step limit"
+               &(struct pipeline_reason){.text = text_of(before.steps_left == 0 ? "the condition exceeded the step limit"
                                                                          : "the condition is not true")});
-    p->vm.on_print = on_print;
-    work->steps_left = steps_left;
-    work->steps_granted = steps_granted;
-    work->reread_bytes = reread_bytes;
-    work->faults = faults;
-    work->is_interrupted = was_interrupted;
-    work->budgets[stream].faults = stream_faults;
+    (void)vm_end_probe(&p->vm, &before);
 }
 
 void reason_report_condition(struct pipeline *p, uint32_t stream, const struct program_operator *op,

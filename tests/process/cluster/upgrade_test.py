@@ -59,7 +59,7 @@ def test_a_simulation_from_a_checkpoint_has_the_current_results(release):
     start, events = program.with_suffix(".evt").read_text().removeprefix("# ").split("\n", 1)
     events = events.replace('>in {', '>in {"type": "Running", ')
     found = simulate(program, events, start, "--state", program.with_suffix(".checkpoint.json"))
-    assert by_stream(found)["Running"] == by_stream(program.with_suffix(".out").read_text().splitlines())["Running"] != []
+    assert by_stream(found)["Count"] == by_stream(program.with_suffix(".out").read_text().splitlines())["Count"] != []
 
 
 def test_the_checkpoints_cover_every_aggregate_operator_and_window_kind():

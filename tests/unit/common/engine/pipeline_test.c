@@ -702,7 +702,7 @@ TEST(all_events_flushed_by_a_window_reach_the_next_stream)
     char payload[64];
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
                          "stream Held = E.from(Mq, topic: \"in\").window(1h)\n"
-                         "stream Seen = Held.emit(v: v + 1).distinct(v)\n"
+                         "stream Seen = Held.emit(v: v + 1).changed(v)\n"
                          "stream Last = Seen.window(20000).aggregate(n: count())\n"));
     for (unsigned i = 0; i < COUNT; i++) {
         (void)snprintf(payload, sizeof payload, "{\"v\":%u}", i);
