@@ -116,7 +116,9 @@ class Causes:
         return node.combine(list(truths.values()))
 
     def test(self, *inputs: object) -> Optional[bool]:
-        truth = self.judge(self.condition, inputs) if self.causes or self.condition(*inputs) else self.condition(*inputs)
+        truth = (
+            self.judge(self.condition, inputs) if self.causes or self.condition(*inputs) else self.condition(*inputs)
+        )
         if truth is False:
             self.causes.clear()
         return truth

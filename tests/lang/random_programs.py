@@ -179,7 +179,9 @@ class Generator:
                 text = re.sub(r"(?=\.window\([^)]*\)\.partition_by)", ".partition_by()", text)
             streams.append("stream S%d = %s" % (i, text))
             last_built = re.split(r"\.(?:select|emit|aggregate)(?=\()", text)[1:][-1:]
-            if all(FIELDS in items or LAST_FIELDS in items for items in last_built) and not re.search(r"align: [1-9]", text):
+            if all(FIELDS in items or LAST_FIELDS in items for items in last_built) and not re.search(
+                r"align: [1-9]", text
+            ):
                 readable.append("S%d" % i)
         # Declare each derived stream at a random position, before or after its readers.
         for name, definition in DERIVED_STREAMS.items():

@@ -102,9 +102,10 @@ static void report_clauses(struct pipeline *p, uint32_t stream, const struct pro
         if (clauses[i].branch != reported_branch && report_clause(p, stream, &clauses[i], event))
             reported_branch = clauses[i].branch;
     if (reported_branch == PROGRAM_NONE)
-        report(p, stream,
-               &(struct pipeline_reason){.text = text_of(before.steps_left == 0 ? "the condition exceeded the step limit"
-                                                                         : "the condition is not true")});
+        report(
+            p, stream,
+            &(struct pipeline_reason){.text = text_of(before.steps_left == 0 ? "the condition exceeded the step limit"
+                                                                             : "the condition is not true")});
     (void)vm_end_probe(&p->vm, &before);
 }
 

@@ -41,10 +41,10 @@ struct inlined_call { /* A call that is replaced by the only expression of its f
     const struct expr *expr;
     const struct inlined_call *outer; /* The call whose function contains `expr`, or NULL. */
 };
-/* Returns the argument if `expr` is a parameter of the called function, and otherwise NULL. `call` may be NULL. */
+/* Returns the argument if `expr` is a parameter of the called function, and otherwise NULL. */
 static inline struct expr *inlined_argument(const struct inlined_call *call, const struct expr *expr)
 {
-    bool is_parameter = call != NULL && expr->kind == EXPR_NAME && expr->resolved == RESOLVED_LOCAL;
+    bool is_parameter = expr->kind == EXPR_NAME && expr->resolved == RESOLVED_LOCAL;
     return is_parameter ? call->expr->operands.items[expr->index] : NULL;
 }
 

@@ -55,7 +55,7 @@ static struct operand resolve(struct builder *b, const struct tree *tree, struct
         struct expr *body = is_call ? only_expression(b->e->ast->functions.items[expr->index]) : NULL;
         if (expr->kind == EXPR_UNARY && expr->opcode == OP_NOT) {
             at = (struct operand){expr->operands.items[0], at.call, !at.is_negated};
-        } else if (inlined_argument(at.call, expr) != NULL) {
+        } else if (at.call != NULL && inlined_argument(at.call, expr) != NULL) {
             at = (struct operand){inlined_argument(at.call, expr), at.call->outer, at.is_negated};
         } else if (body != NULL) {
             struct inlined_call *call = arena_alloc(&b->e->front->arena, sizeof *call);
@@ -88,7 +88,7 @@ static bool hash_fields(void *self, struct expr *expr)
     struct field_search *search = self;
     const struct inlined_call *call = search->call;
     if (search->is_inlined && --search->b->inlined_left < 0) return false;
-    if (inlined_argument(call, expr) != NULL) {
+    if (call != NULL && inlined_argument(call, expr) != NULL) {
         search->call = call->outer;
         expr_visit(inlined_argument(call, expr), hash_fields, search);
         search->call = call;

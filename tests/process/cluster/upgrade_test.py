@@ -57,7 +57,7 @@ def test_a_simulation_from_a_checkpoint_has_the_current_results(release):
     """A message whose `type` is the name of a stream was dropped by these releases."""
     program = ROOT / f"tests/upgrade/{release}/checkpoints/processing_time.vpl"
     start, events = program.with_suffix(".evt").read_text().removeprefix("# ").split("\n", 1)
-    events = events.replace('>in {', '>in {"type": "Running", ')
+    events = events.replace(">in {", '>in {"type": "Running", ')
     found = simulate(program, events, start, "--state", program.with_suffix(".checkpoint.json"))
     assert by_stream(found)["Count"] == by_stream(program.with_suffix(".out").read_text().splitlines())["Count"] != []
 

@@ -156,8 +156,7 @@ TEST(the_legacy_results_apply_only_while_they_are_selected)
     } cases[] = {
         {").alarm(when: a or b)", "{\"a\":true} {\"a\":false}", "{\"a\":false}", "cleared"},
         {").aggregate(i: increase(n)).where(i < 99 and i > 2 or i == 1000001)",
-         "{\"n\":1} {\"n\":2} {\"n\":1000000} {\"n\":4}",
-         "{\"n\":1000001} {\"n\":99999999} {\"n\":1000002}", "\"i\""},
+         "{\"n\":1} {\"n\":2} {\"n\":1000000} {\"n\":4}", "{\"n\":1000001} {\"n\":99999999} {\"n\":1000002}", "\"i\""},
         {").emit(a)", "{\"type\":\"S\",\"a\":1}", "{\"type\":\"S\",\"a\":1}", "\"a\":1"},
         {").emit(a: data.a)", "{\"type\":\"E\",\"data\":{\"a\":1}}", "{\"type\":\"E\",\"data\":{\"a\":1}}", "\"a\":1"},
         {", time: ts, allowed_lateness: 5s).changed(ts)", "{\"ts\":500} {\"ts\":500}", "{\"ts\":500}", "500"},
@@ -484,7 +483,8 @@ TEST(clock_resets_if_an_update_resets_all_state)
     CHECK(rig_open(&rig, MQ "stream S = E.from(Mq, topic: \"in\").window(1m)"));
     rig.now_ms = 9000000;
     CHECK_STR(send_input(&rig, 0, "in", "{}"), "");
-    CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts, max_ahead: 400d, allowed_lateness: 0s, idle: null).window(1m)"),
+    CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts, max_ahead: 400d, allowed_lateness: 0s, "
+                              "idle: null).window(1m)"),
               "the update changed S");
     CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":5}"), "");
     rig.now_ms = 9000000000;
@@ -495,7 +495,8 @@ TEST(clock_resets_if_an_update_resets_all_state)
     rig_close(&rig);
 }
 
-#define RARELY_MATCHING_STREAM MQ "stream A = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 0s, idle: null).where(alarm).window(1m)\n"
+#define RARELY_MATCHING_STREAM \
+    MQ "stream A = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 0s, idle: null).where(alarm).window(1m)\n"
 
 TEST(clock_is_preserved_for_an_unchanged_stream_with_empty_state)
 {
@@ -770,9 +771,9 @@ TEST(replicas_have_the_same_event_time)
                                            "{\"ts\":2000,\"dev\":\"c\"}", "{\"ts\":3000,\"dev\":\"d\"}"};
     struct rig rig;
     struct pipeline *replicas[2];
-    CHECK(rig_open(&rig,
-                   "connector Mq = mqtt(host: \"h\")\n"
-                   "stream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 0s, idle: null).partition_by(dev).window(1s).aggregate(dev)\n"));
+    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
+                         "stream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 0s, idle: "
+                         "null).partition_by(dev).window(1s).aggregate(dev)\n"));
     for (uint32_t i = 0; i < 2; i++) {
         struct pipeline_options options = {
             .on_output = on_output, .self = &rig, .partition_key = "dev", .replica = i, .replicas = 2};

@@ -12,7 +12,8 @@
     "connector mq = mqtt(host: \"h\")\nconnector db = postgres(host: \"h\")\nconnector web = http(url: " \
     "\"http://h\")\n"
 #define SOURCE "stream In = E.from(mq, topic: \"in\")\n"
-#define TIMED_SOURCE "stream In = E.from(mq, topic: \"in\", time: ts, allowed_lateness: 3s, max_ahead: 2s, idle: null)\n"
+#define TIMED_SOURCE \
+    "stream In = E.from(mq, topic: \"in\", time: ts, allowed_lateness: 3s, max_ahead: 2s, idle: null)\n"
 #define UPSERT ".to(db, table: \"t\", upsert: [\"k\"])\n"
 #define OUT "stream Out = In.partition_by(k)"
 #define SUM ".aggregate(k, v: sum(v))"
@@ -189,7 +190,10 @@ TEST(results_after_a_snapshot_equal_those_of_a_program_that_always_ran)
         OWNED(bytes_buffer) state = {0};
         OWNED(text_builder) reset = {0};
         struct run wrong = {0}, whole = {0}, part = {0};
-        const char *source = i % 2 == 0 ? SOURCE : "stream In = E.from(mq, topic: \"in\", time: ts, max_ahead: 1s, allowed_lateness: 0s, idle: null)\n";
+        const char *source =
+            i % 2 == 0
+                ? SOURCE
+                : "stream In = E.from(mq, topic: \"in\", time: ts, max_ahead: 1s, allowed_lateness: 0s, idle: null)\n";
         struct program *before = compile(source, cases[i / 2].before), *after = compile(source, cases[i / 2].after);
         open_run(&wrong, before);
         open_run(&whole, after);

@@ -317,7 +317,7 @@ TEST(merging_replicas_fires_timers_due_between_their_clocks)
 TEST(streams_not_keyed_by_the_partition_key_are_reset_and_reported_once)
 {
     struct program *program = compile(
-        SOURCE("") "stream A = In.partition_by(k ?? 0).window(500).limit(9)\nstream B = In.partition_by(k).limit(9)\n"
+        SOURCE("") "stream A = In.partition_by(k ?? 0).limit(9).window(500)\nstream B = In.partition_by(k).limit(9)\n"
                    "stream C = In.distinct()");
     struct replicas all = {.program = program};
     open_all(&all, 2);

@@ -65,7 +65,8 @@ static void append_stream(struct rng *rng, struct text_builder *out, unsigned nu
     text_append_format(out, "stream S%u = %s", number, PICK(rng, types));
     text_append_format(out, ".from(mq, topic: \"%s\", dead_letter: \"dead\"", PICK(rng, topics));
     text_append_cstr(out, PICK(rng, options));
-    if (has_time) text_append_format(out, ", time: %s, allowed_lateness: 30ms, idle: null", rng_below(rng, 2) ? "ts" : "o.ts");
+    if (has_time)
+        text_append_format(out, ", time: %s, allowed_lateness: 30ms, idle: null", rng_below(rng, 2) ? "ts" : "o.ts");
     text_append_char(out, ')');
     for (const char *at = PICK(rng, operators); *at != '\0'; at++) {
         text_append(out, *at == '%' ? text_of(PICK(rng, fields)) : text_slice(at, 1));

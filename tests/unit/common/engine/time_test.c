@@ -142,7 +142,8 @@ TEST(a_fast_device_cannot_close_a_window_before_the_wall_clock)
 TEST(the_slowest_busy_connection_holds_the_watermark)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, TIMED(IN_ORDER) "stream Other = B.from(M, topic: \"b\", time: ts)\nstream W = merge(In, Other)" COUNT);
+    twins_open(&t,
+               TIMED(IN_ORDER) "stream Other = B.from(M, topic: \"b\", time: ts)\nstream W = merge(In, Other)" COUNT);
     EXPECT("", SEND, 100, 0, 50);
     EXPECT("", SEND, 100, 1, 5);
     EXPECT("W@10{\"n\":1} ", SEND, 100, 1, 15);
@@ -231,7 +232,8 @@ TEST(idle_applies_to_partitions_before_the_wall_clock_takes_over)
 TEST(a_quiet_connection_holds_the_watermark_until_its_partitions_are_idle)
 {
     OWNED(twins) t = {0};
-    twins_open(&t, KAFKA(IN_ORDER) "stream Other = B.from(M, topic: \"b\", time: ts)\nstream W = merge(In, Other)" COUNT);
+    twins_open(&t,
+               KAFKA(IN_ORDER) "stream Other = B.from(M, topic: \"b\", time: ts)\nstream W = merge(In, Other)" COUNT);
     EXPECT("", REPORT, 1000, .partitions = ".");
     EXPECT("", SEND, 1000, 0, 5);
     EXPECT("", LISTEN, 1001, 0, PIPELINE_QUIET);
@@ -310,7 +312,8 @@ TEST(events_from_the_future_get_half_of_the_budget_and_force_nothing)
 TEST(a_source_that_also_feeds_a_table_gets_half_of_the_budget_for_the_future)
 {
     OWNED(twins) t = {.options.state_budget_bytes = 16384};
-    twins_open(&t, TIMED(IN_ORDER) "stream S = In.changed(ts)\nstream L = X.from(M, topic: \"b\", time: ts).lookup(In, k)");
+    twins_open(&t,
+               TIMED(IN_ORDER) "stream S = In.changed(ts)\nstream L = X.from(M, topic: \"b\", time: ts).lookup(In, k)");
     uint64_t count = 0;
     while (count < 1000 && act(&t, (struct action){SEND, 5000, 0, .value = 9000 + count})[0] == '\0') count++;
     CHECK_STR(text_builder_cstr(&t.outputs[0]), "time_ahead");
@@ -398,12 +401,12 @@ TEST(a_wrong_date_at_a_restart_silences_no_alarm_after_its_correction)
     for (uint32_t is_ahead = 0; is_ahead < 2; is_ahead++) {
         OWNED(twins) t = {0};
         uint64_t wrong_s = is_ahead ? TODAY + 365 * 86400 : 5;
-        twins_open(&t,
-                   TIMED(IN_ORDER) "stream One = In.where(k == 1)\n"
-                             "stream A = One.alarm(absent: 30s).emit(transition)\n"
-                             "stream W = One.window(10s).aggregate(n: count()).alarm(when: n > 0).emit(transition)\n"
-                             "stream L = One.window(last: 15s).aggregate(n: count()).alarm(when: n > 0)"
-                             ".emit(transition)");
+        twins_open(
+            &t, TIMED(IN_ORDER) "stream One = In.where(k == 1)\n"
+                                "stream A = One.alarm(absent: 30s).emit(transition)\n"
+                                "stream W = One.window(10s).aggregate(n: count()).alarm(when: n > 0).emit(transition)\n"
+                                "stream L = One.window(last: 15s).aggregate(n: count()).alarm(when: n > 0)"
+                                ".emit(transition)");
         EXPECT("L@1800000001" RAISED, SEND, TODAY + 1, 0, TODAY + 1, 1);
         EXPECT("", RESTART, wrong_s);
         EXPECT("", LISTEN, wrong_s, 0, PIPELINE_LISTENING);
@@ -810,9 +813,9 @@ TEST(a_gap_does_not_keep_an_alarm_on_latest_values_active_for_a_long_keep)
 TEST(a_gap_marks_the_results_of_the_events_that_wait_for_the_watermark)
 {
     OWNED(text_builder) out = {0};
-    CHECK_STR(
-        run_with_gap(TIMED(", allowed_lateness: 45s, idle: null"), "A.window(2).aggregate(r: sum(k))", "111|1000011000000", &out),
-        "2! 2! 2 ");
+    CHECK_STR(run_with_gap(TIMED(", allowed_lateness: 45s, idle: null"), "A.window(2).aggregate(r: sum(k))",
+                           "111|1000011000000", &out),
+              "2! 2! 2 ");
 }
 
 TEST(a_checkpoint_opens_a_gap_unless_no_input_is_missing)

@@ -148,7 +148,8 @@ static bool run_edit(const struct edit *edit, const char *time)
 static uint32_t count_failures(const struct edit *edits, size_t count)
 {
     uint32_t failures = 0;
-    for (size_t i = 0; i < count; i++) failures += !run_edit(&edits[i], "") || !run_edit(&edits[i], ", time: ts" IN_ORDER);
+    for (size_t i = 0; i < count; i++)
+        failures += !run_edit(&edits[i], "") || !run_edit(&edits[i], ", time: ts" IN_ORDER);
     return failures;
 }
 
@@ -263,8 +264,8 @@ TEST(edits_of_windows)
         {"A.window(1h, zone: \"<<Europe/Berlin|Europe/Paris>>\")" SUM, "A3 | A1 @3600", "@3600 s:1", RESET},
         {"A.window(10s).aggregate(<<|d: window_end() - window_start() == 10s, >>s: sum(v))", "A3 | @10",
          "@10 d:true,s:3", KEPT},
-        {"A.window(10s<<|, keep: 1d>>).aggregate(<<|t: time_avg(v), >>s: sum(v))", "A3 | A2 @10 @15 A4 @20", "@10 s:5 @20 t:3.0,s:4",
-         KEPT},
+        {"A.window(10s<<|, keep: 1d>>).aggregate(<<|t: time_avg(v), >>s: sum(v))", "A3 | A2 @10 @15 A4 @20",
+         "@10 s:5 @20 t:3.0,s:4", KEPT},
         {"A.window(10s).aggregate(<<|s: sum(v), >>i: increase(v))", "A3 @25 | A5 @30", "@30 s:5,i:2", KEPT},
         {"A.window(10s).aggregate(<<i: increase(v), |>>s: sum(v))", "A3 @25 | A5 @30", "@30 s:5", KEPT},
         {"A.window(10s, keep: <<1m|15s>>).aggregate(a: integral(v))", "A3 | @10 @20 @30", "@10 a:30.0 @20 a:15.0",
@@ -282,7 +283,8 @@ TEST(edits_of_windows)
         {"A.window(10s<<, early: 4s|>>)" SUM, "A3 @5 | @8 @10", "@10 s:3", KEPT},
         {"A.window(10s, early: <<4s|3s>>)" SUM, "A3 @5 | @6 @8 @9 @10", "@6 s:3 @9 s:3 @10 s:3", KEPT},
         {"A.window(latest_by: v, keep: <<1m|5s>>)" SUM, "A3 @2 A4 | @5 @7", "@5 s:4 @7 s:0", KEPT},
-        {"A.window(latest_by: v, keep: 1d).aggregate(<<|m: max(v), x: max(w), >>s: sum(v))", "A3 | A1", "m:3,x:10,s:4", KEPT},
+        {"A.window(latest_by: v, keep: 1d).aggregate(<<|m: max(v), x: max(w), >>s: sum(v))", "A3 | A1", "m:3,x:10,s:4",
+         KEPT},
         {"A.window(latest_by: <<v|w>>, keep: 1d)" SUM, "A3 | A1", "s:1", RESET},
         {"A.delay(<<9s|5s>>).emit(v)", "A1 @2 A3 | @5 @7", "@5 v:1 @7 v:3", KEPT},
         {"A.window(<<60s|1m>>)" SUM, "A3 | A1 @60", "@60 s:4", KEPT},
@@ -429,8 +431,8 @@ TEST(edits_of_sequences_joins_and_tables)
 /* The field `old` is an hour behind, so the events would be late if the watermark were kept. */
 TEST(changing_the_time_resets_only_state_that_holds_times)
 {
-    static const char *const times[] = {", time: <<ts|old, time_unit: \"s\">>" IN_ORDER, "<<|, time: old * 1000" IN_ORDER ">>",
-                                        "<<, time: ts" IN_ORDER "|>>"};
+    static const char *const times[] = {", time: <<ts|old, time_unit: \"s\">>" IN_ORDER,
+                                        "<<|, time: old * 1000" IN_ORDER ">>", "<<, time: ts" IN_ORDER "|>>"};
     static const struct edit edits[] = {
         {"A.aggregate(s: sum(v), f: first(v), l: last(v))", "A3 | A1", "s:4,f:3,l:1", KEPT},
         {"A.changed(v).distinct(w).limit(2).emit(p: prev(v))", "A3 | A3 A1 A2", "p:3", KEPT},
