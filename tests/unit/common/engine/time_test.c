@@ -770,7 +770,7 @@ TEST(a_gap_marks_the_results_that_span_it_and_no_later_ones)
         {"In.window(2).aggregate(r: sum(k))", "12|89", "3 17 "},
         {"In.window(2).aggregate(r: increase(k))", "12|5678", "1 4! 2 "},
         {"In.window(3, sliding: 1).aggregate(r: sum(k))", "111|2222", "3 4! 5! 6 6 "},
-        {"In.window(3, sliding: 1).partition_by(k > 0).aggregate(r: sum(k))", "111|2222", "3 4! 5! 6 6 "},
+        {"In.partition_by().window(3, sliding: 1).partition_by(k > 0).aggregate(r: sum(k))", "111|2222", "3 4! 5! 6 6 "},
         {"In.window(while: k).aggregate(r: count())", "1|1234", "2! 1 1 "},
         {"In.window(while: k).aggregate(r: count())", "1|2234", "1! 2! 1 "},
         {"A.window(session: 25s).aggregate(r: count())", "0|010001000", "1! 1 "},

@@ -237,7 +237,7 @@ TEST(edits_of_windows)
         {"A.window(while: v > 2)" ADD_CALLS, "A3 | A4 A1 A5", "s:7 m:10,n:1,s:1", KEPT},
         {"A.window(20s, sliding: 10s)" ADD_CALLS, "A3 @10 | A1 @20 @30", "@20 s:4 @30 m:10,n:1,s:1", KEPT},
         {"A.window(3, sliding: 1)" ADD_CALLS, "A1 A2 A3 A4 | A5 A6 A7", "s:12 s:15 m:70,n:3,s:18", KEPT},
-        {"A.window(10s).partition_by(k)" ADD_CALLS ".emit(m, s)", "A3 | A1 @10 A2 @20", "@10 s:4 @20 m:20,s:2", KEPT},
+        {"A.window(10s).partition_by(k)" ADD_CALLS ".emit(<<|m, >>s)", "A3 | A1 @10 A2 @20", "@10 s:4 @20 m:20,s:2", KEPT},
         {"A.window(10s).aggregate(a: sum(<<v|w>>) / count(), n: count())", "A3 | A1 @10", "@10 n:2", RESET},
         {"A.window(10s).aggregate(<<m: max(v), |>>s: sum(v))", "A3 | A9 | A1 @10", "@10 s:13", KEPT},
         {"A.window(10s).aggregate(<<|c: collect(w), >>d: collect(v))", "A3 | A1 @10 A2 @20",
