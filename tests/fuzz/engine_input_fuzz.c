@@ -23,8 +23,8 @@ static const char *const programs[] = {
     CONNECTOR "stream Objects = A.from(Mq, topic: \"in\", type: \"kind\").changed().emit()\n"
               "stream Values = B.from(Mq, topic: \"in\", format: \"value\").debounce(1s).emit(value)\n",
 
-    CONNECTOR
-    "stream Timed = A.from(Mq, topic: \"in\", time: ts, allowed_lateness: 2s, idle: null).partition_by(k).window(1s).emit()\n",
+    CONNECTOR "stream Timed = A.from(Mq, topic: \"in\", time: ts, allowed_lateness: 2s, idle: "
+              "null).partition_by(k).window(1s).emit()\n",
 };
 
 static void on_output(void *self, const struct pipeline_output *output)

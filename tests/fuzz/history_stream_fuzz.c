@@ -16,7 +16,8 @@ static const char *const sources[] = {
               "stream High = In.partition_by(tank).alarm(when: v > 80, for: 1s)\n"
               "stream Quiet = In.partition_by(tank).debounce(1s)\n",
 
-    CONNECTOR "stream Timed = Reading.from(mq, topic: \"timed\", time: ts, allowed_lateness: 0s, idle: null).window(1s).aggregate(n: count())\n",
+    CONNECTOR "stream Timed = Reading.from(mq, topic: \"timed\", time: ts, allowed_lateness: 0s, idle: "
+              "null).window(1s).aggregate(n: count())\n",
 };
 
 struct reader {

@@ -136,7 +136,10 @@ def test_a_bad_event_time_is_explained_once(tmp_path, time, advice):
 
 def test_late_events_are_listed_in_file_order_and_absent_in_time_order(tmp_path):
     rows = f"ts,topic\n{START_S + 90},m/a\n{START_S},m/b\n"
-    rule = {"parameters": ', time: ts, time_unit: "s", allowed_lateness: 0s, idle: null', "operators": ".window(1m).aggregate(n: count())"}
+    rule = {
+        "parameters": ', time: ts, time_unit: "s", allowed_lateness: 0s, idle: null',
+        "operators": ".window(1m).aggregate(n: count())",
+    }
     result = backtest(tmp_path, "e.csv", rows, **rule)
     assert (len(outputs(result)), summary(result)["late"]) == (2, 0)
     result = backtest(tmp_path, "e.csv", rows, "--order", "file", "--late", tmp_path / "late", **rule)

@@ -42,7 +42,7 @@ def outputs(folder, program):
 
 
 def test_each_spelling_gives_the_results_of_its_standard_form(tmp_path):
-    rows = re.findall(r"^\| (`.*?) \| (.*?) \|", PAGE.read_text(), re.M)
+    rows = re.findall(r"^\| (`.*?) \| (.*?) \|", PAGE.read_text().split("\n## ")[0], re.M)
     assert len(rows) == 20
     for spellings, cell in rows:
         for spelling in re.findall(r"`(.*?)`", spellings):

@@ -33,7 +33,10 @@ ROWS = {name: (name, problem) for name, *_, problem in CONDITIONS} | {
 INVALID_INPUTS = {"inputs_rejected", "inputs_late", "inputs_ahead", "inputs_mistyped"}  # A few are information.
 LEVELS = {"FAILING": "critical", "DEGRADED": "warning", "INFO": "info"}
 FROM, TO = 'stream S = E.from(mq, topic: "@/in")', '.to(mq, topic: "@/out")'
-TIMED = 'stream S = E.from(mq, topic: "@/in", time: ts, allowed_lateness: 0s, idle: null).window(1s).aggregate(n: count())' + TO
+TIMED = (
+    'stream S = E.from(mq, topic: "@/in", time: ts, allowed_lateness: 0s, idle: null).window(1s).aggregate(n: count())'
+    + TO
+)
 COUNTS = FROM + ".window(1000).aggregate(n: count())" + TO
 LOOKUP = f'stream Limits = Limit.from(mq, topic: "@/limit")\n{FROM}.lookup(Limits, k){TO}'
 PATIENT = ["--ping-misses", "600"]  # A frozen worker stays connected.

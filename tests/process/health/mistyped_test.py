@@ -48,7 +48,9 @@ RULES = [
 ]
 
 
-@pytest.mark.parametrize("time, flags", [("", []), ("", ["--why"]), (", time: t, allowed_lateness: 5s, idle: null", [])])
+@pytest.mark.parametrize(
+    "time, flags", [("", []), ("", ["--why"]), (", time: t, allowed_lateness: 5s, idle: null", [])]
+)
 def test_simulate_counts_each_value_once_per_operator(tmp_path, time, flags):
     streams = "".join(f"stream S{i} = {rule}\n" for i, (rule, _) in enumerate(RULES))
     (tmp_path / "p.vpl").write_text(f'stream In = E.from(mq, topic: "in"{time})\n{streams}')

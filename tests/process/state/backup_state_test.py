@@ -306,7 +306,10 @@ stream High = In.alarm(when: kw > 80, for: 1h).to(web)
 stream Plain = Long.to(mq, topic: "plain", payload: kw)"""
 
         names = ["a", "b", "timed"]
-        cluster.deploy("g", {"a": rule("a"), "b": rule("b"), "timed": rule("timed", ", time: ts, allowed_lateness: 0s, idle: null")})
+        cluster.deploy(
+            "g",
+            {"a": rule("a"), "b": rule("b"), "timed": rule("timed", ", time: ts, allowed_lateness: 0s, idle: null")},
+        )
         assert len(set(placement_field(cluster, "feed_id").values()) - {None}) == 1
         publisher = new_client("publisher")
         publisher.connect("127.0.0.1", cluster.broker.port)

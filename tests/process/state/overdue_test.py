@@ -137,7 +137,11 @@ def test_a_timer_that_was_due_by_the_old_clock_expires_by_the_new_one(tmp_path):
 
 
 def test_a_jump_of_the_watermark_expires_nothing():
-    with running(program({"window": "In.window(1m).aggregate(c: count())"}, source=", time: ts, allowed_lateness: 0s, idle: null")) as (_, _, device):
+    with running(
+        program(
+            {"window": "In.window(1m).aggregate(c: count())"}, source=", time: ts, allowed_lateness: 0s, idle: null"
+        )
+    ) as (_, _, device):
         device.send(1, ts=now_ms() - 3_600_000)
         device.send(2, ts=now_ms())
         device.wait("fresh", "window")
