@@ -153,6 +153,7 @@ static bool run_program(const struct trial *trial, enum comparison_side side, st
                                        .self = &run,
                                        .is_replay = true,
                                        .has_virtual_clock = true,
+                                       .timer_events_max = LIMIT_TRIAL_TIMER_EVENTS_MAX,
                                        .omits_replies = true};
     struct program *program = NULL;
     vpl.has_clauses = vpl.has_masks = true;

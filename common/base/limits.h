@@ -244,6 +244,9 @@
 /* After an outage, the watermark stands still for at most this long, so that devices can deliver their backlog. */
 #define LIMIT_OUTAGE_GRACE_MS 10000
 #define LIMIT_CLOCK_STEP_MS 1000 /* A larger jump of the wall clock is a clock step. */
+/* A step back repeats no window and no time of a timer that lies at most this far ahead of the new time. */
+#define LIMIT_CLOCK_HOLD_MS 10000
+#define LIMIT_TIMER_HOLD_MS (15 * 60 * 1000) /* Replaces LIMIT_CLOCK_HOLD_MS for a timer, up to its period. */
 /* An event that is at most this far ahead of the wall clock moves the watermark. It can make other events late for this
  * long. */
 #define LIMIT_TIME_AHEAD_MS 60000
@@ -265,6 +268,8 @@
 #define LIMIT_EXPECT_COLUMNS_MAX 8u /* Parts of the key of an alarm with `expect`. */
 #define LIMIT_ALARM_LABEL_BYTES_MAX 1024u /* Longer label values are truncated, because they are never evicted. */
 #define LIMIT_TIMER_EVENTS_MAX 1000 /* If more periods of timer(d) are due at once, only the last one fires. */
+#define LIMIT_SIMULATED_TIMER_EVENTS_MAX 10000000u /* The same limit between two samples of a file. */
+#define LIMIT_TRIAL_TIMER_EVENTS_MAX 100000u /* The same limit in a trial run, which has less time. */
 #define LIMIT_VPL_STEP_COUNT_MAX 1000u /* Maximum n and m in the sequence step B{n,m}. */
 #define LIMIT_LOOP_ITERATIONS_MAX 10000u
 #define LIMIT_PROCESS_EVENTS_MAX 10000u /* Events that a `.process` operator may emit per input event. */

@@ -16,9 +16,11 @@ int clock_gettime(clockid_t clock, struct timespec *now)
                           : clock == CLOCK_MONOTONIC || clock == CLOCK_MONOTONIC_COARSE;
     if (!is_selected) return rc;
     char seconds[32] = "";
-    if (readlink(getenv("CLOCK_BACK_TRIGGER"), seconds, sizeof seconds - 1) > 0)
-        now->tv_sec -= atol(seconds);
-    else if (access(getenv("CLOCK_BACK_TRIGGER"), F_OK) == 0)
+    if (readlink(getenv("CLOCK_BACK_TRIGGER"), seconds, sizeof seconds - 1) > 0) {
+        long long ns = now->tv_sec * 1000000000LL + now->tv_nsec - (long long)(atof(seconds) * 1e9);
+        *now = (struct timespec){(time_t)(ns / 1000000000), (long)(ns % 1000000000)};
+    } else if (access(getenv("CLOCK_BACK_TRIGGER"), F_OK) == 0) {
         now->tv_sec -= atol(getenv("CLOCK_BACK_S"));
+    }
     return rc;
 }

@@ -138,8 +138,17 @@ def rewindable_clock(trigger, seconds):
 
 def set_clock(trigger, unix_s):
     """Steps the wall clock of a rewindable_clock() environment into the second `unix_s`."""
+    _set_lag(trigger, int(time.time()) - unix_s)
+
+
+def move_clock(trigger, by_s):
+    """Steps a clock that set_clock() has set by a number of seconds, which can have a fraction."""
+    _set_lag(trigger, float(str(trigger.readlink())) - by_s)
+
+
+def _set_lag(trigger, seconds):
     draft = trigger.with_suffix(".new")
-    draft.symlink_to(str(int(time.time()) - unix_s))
+    draft.symlink_to(str(seconds))
     draft.rename(trigger)
 
 

@@ -10,6 +10,7 @@
  *   continues from the previous result. */
 #pragma once
 
+#include "common/base/bytes.h"
 #include "tests/sim/sim.h"
 
 #define SYSTEM_WORKERS 3u
@@ -22,6 +23,11 @@ struct system_counts {
     /* Inputs that the broker redelivered, and results that a worker retransmitted before releasing them. */
     uint64_t inputs_repeated, results_repeated;
     uint64_t unmatched_releases; /* PUBREL packets with an unknown packet id. */
+    uint64_t windowed; /* The sum of the outputs that have the field "windowed". They are not results. */
+};
+struct system_tick { /* An output with the fields "timer" and "at". It is not a result. */
+    uint64_t timer;
+    int64_t at_ms;
 };
 
 /* ---- system_worker.c (the model's argument is the cluster) ---- */
@@ -40,3 +46,4 @@ void system_broker_add_input(struct system_broker *broker);
 /* Closes the pipeline's connection without sending DISCONNECT. */
 void system_broker_disconnect(struct system_broker *broker);
 struct system_counts system_broker_counts(const struct system_broker *broker);
+struct bytes system_broker_ticks(const struct system_broker *broker); /* All delivered ticks, in order. */

@@ -42,6 +42,7 @@ struct system_broker {
     struct result results[WINDOW];
     uint64_t times; /* The "times" field of the last delivered result. */
     struct system_counts counts;
+    struct bytes_buffer ticks;
 };
 
 /* ---- Invariants ---- */
@@ -99,7 +100,14 @@ static uint64_t field_of(struct bytes payload, const char *name)
 }
 static void deliver_result(struct system_broker *b, struct bytes payload)
 {
+    struct system_tick tick = {field_of(payload, "timer"), (int64_t)field_of(payload, "at")};
     uint64_t number = field_of(payload, "n");
+    b->counts.windowed += field_of(payload, "windowed");
+    if (tick.timer != 0) {
+        sim_trace(wire_sim(), "broker", "timer %" PRIu64 " fired for %" PRId64, tick.timer, tick.at_ms);
+        bytes_buffer_append(&b->ticks, &tick, sizeof tick);
+    }
+    if (tick.timer != 0 || field_of(payload, "windowed") != 0) return;
     require(b, number > b->counts.results, "a result was delivered twice", number);
     require(b, number == b->counts.results + 1, "a result is missing or out of order", number);
     require(b, field_of(payload, "total") == number * (number + 1) / 2, "the state omits an input or counts it twice",
@@ -295,6 +303,7 @@ void system_broker_free(struct system_broker *b)
 {
     LIST_EACH (node, &b->clients) client_end(container_of(node, struct client, node));
     for (uint32_t i = 0; i < WINDOW; i++) bytes_buffer_free(&b->results[i].payload);
+    bytes_buffer_free(&b->ticks);
     list_remove(&b->port.node);
     net_timer_stop(&b->devices);
     net_loop_close(b->loop);
@@ -319,4 +328,8 @@ void system_broker_disconnect(struct system_broker *b)
 struct system_counts system_broker_counts(const struct system_broker *b)
 {
     return b->counts;
+}
+struct bytes system_broker_ticks(const struct system_broker *b)
+{
+    return bytes_buffer_view(&b->ticks);
 }

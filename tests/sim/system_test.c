@@ -2,6 +2,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "common/base/clock.h"
 #include "tests/sim/cluster.h"
 #include "tests/sim/sim_wire.h"
 #include "tests/sim/system.h"
@@ -61,14 +62,19 @@ static void update(struct cluster *cluster, const char *extra_source)
     (void)snprintf(source, sizeof source, "%s%s# %" PRIu64 "\\n", PROGRAM, extra_source, sim_now_ms(cluster->sim));
     INVARIANT(cluster_put(cluster, "g", 1, source));
 }
-static void migrate(struct cluster *cluster, const char *to)
+static void migrate_with_clock(struct cluster *cluster, const char *to, int64_t clock_offset_ms)
 {
     void *leader = sim_app(cluster->sim, sim_leader(cluster->sim));
     struct plan_input in = cluster_node_plan_input(leader);
     enum placement_obstacle obstacle;
     struct command *command;
+    in.wall_ms += (uint64_t)clock_offset_ms;
     if (plan_migrate(&in, pipeline_of(cluster), control_worker(in.control, to), &obstacle, &command) == 0)
         (void)!cluster_node_propose(leader, command);
+}
+static void migrate(struct cluster *cluster, const char *to)
+{
+    migrate_with_clock(cluster, to, 0);
 }
 static void partition_from_coordinators(struct cluster *cluster, const char *worker)
 {
@@ -554,4 +560,180 @@ TEST(a_broken_link_between_two_machines_does_not_promote_the_standby)
     sim_run_ms(sim, 5000);
     finish_machines(&m, is_traced(&m, "standby_failed") && !is_traced(&m, "migration_") && !is_traced(&m, "worker_"),
                     0);
+}
+
+/* ---- Clock steps ---- */
+#define STEPS 25
+#define GRID_MS 10000 /* All times of the timers are multiples of this. */
+#define TIMERS 5u
+#define TICK(number, arguments) \
+    "stream T" #number " = timer(" arguments ").emit(timer: " #number ", at: to_int(event_time()))" \
+    ".to(mq, topic: \\\"out\\\", qos: 2, expires: null)\\n"
+#define SCHEDULE \
+    TICK(1, "1d, at: \\\"06:00\\\", zone: \\\"UTC\\\"") \
+    TICK(2, "1d, at: \\\"05:59\\\", zone: \\\"UTC\\\"") TICK(3, "1h") TICK(4, "1m") TICK(5, "10s")
+#define WINDOWS "stream Windows = Out.window(20s).aggregate(windowed: count()).to(mq, topic: \\\"out\\\", qos: 2)\\n"
+
+static const struct {
+    int64_t period_ms, offset_ms;
+} schedule[TIMERS] = {{86400000, 21600000}, {86400000, 21540000}, {3600000, 0}, {60000, 0}, {10000, 0}};
+
+/* The rules of "Clock steps" in the VPL reference, for timers that see each step at once. */
+struct clock_model {
+    struct cluster *cluster;
+    bool has_inputs; /* The pipeline also has inputs, and counts them in windows of 20 s. */
+    int64_t offset_ms;
+    int64_t held_ms; /* The program clock is never before this time. */
+    int64_t next_ms[TIMERS], left_ms[TIMERS];
+    bool has_fired[TIMERS];
+    struct bytes_buffer ticks;
+};
+static int64_t wall_of(const struct clock_model *m)
+{
+    return (int64_t)sim_now_ms(m->cluster->sim) + SIM_WALL_MS + m->offset_ms;
+}
+static int64_t time_after(uint32_t timer, int64_t ms)
+{
+    int64_t period_ms = schedule[timer].period_ms;
+    return ms + period_ms - (ms + period_ms - schedule[timer].offset_ms) % period_ms;
+}
+static void model_run(struct clock_model *m)
+{
+    for (;;) {
+        uint32_t first = 0;
+        for (uint32_t i = 1; i < TIMERS; i++) first = m->next_ms[i] < m->next_ms[first] ? i : first;
+        if (m->next_ms[first] > wall_of(m)) return;
+        bytes_buffer_append(&m->ticks, &(struct system_tick){first + 1, m->next_ms[first]}, sizeof(struct system_tick));
+        m->next_ms[first] += schedule[first].period_ms;
+        m->has_fired[first] = true;
+    }
+}
+static void set_clocks(struct clock_model *m, int64_t to_ms)
+{
+    m->offset_ms += to_ms - wall_of(m);
+    for (char number = '1'; number <= '3'; number++) {
+        sim_set_clock(m->cluster->sim, (char[]){'c', number, '\0'}, m->offset_ms);
+        sim_set_clock(m->cluster->sim, (char[]){'w', number, '\0'}, m->offset_ms);
+    }
+}
+static void step_clocks(struct clock_model *m, int64_t to_ms)
+{
+    model_run(m);
+    sim_trace(m->cluster->sim, "test", "clock step from %" PRId64 " to %" PRId64, wall_of(m), to_ms);
+    int64_t window_ms = clock_later(wall_of(m), m->held_ms) / 20000 * 20000;
+    set_clocks(m, to_ms);
+    if (m->has_inputs && to_ms < window_ms && window_ms <= to_ms + 10000) to_ms = window_ms;
+    m->held_ms = to_ms;
+    for (uint32_t i = 0; i < TIMERS; i++) {
+        int64_t period_ms = schedule[i].period_ms, last_ms = m->next_ms[i] - period_ms;
+        int64_t after_ms = time_after(i, to_ms), wait_ms = period_ms < 900000 ? period_ms : 900000;
+        if (to_ms >= m->next_ms[i]) {
+            m->next_ms[i] = after_ms - period_ms == m->left_ms[i] ? after_ms : after_ms - period_ms;
+            m->has_fired[i] = true;
+        } else if (to_ms < last_ms && (!m->has_fired[i] || last_ms - to_ms > wait_ms)) {
+            if (m->has_fired[i]) m->left_ms[i] = last_ms;
+            m->next_ms[i] = after_ms;
+            m->has_fired[i] = false;
+        }
+    }
+}
+/* A pipeline notices a step up to a second later. The model is exact only if no timer is due in that second. */
+static bool is_between_ticks(int64_t ms)
+{
+    return ms % GRID_MS >= 1500 && ms % GRID_MS <= 6000;
+}
+static bool can_step(void *m)
+{
+    return is_between_ticks(wall_of(m));
+}
+/* Returns a time near 06:00, near an earlier reading, just after 1970, or at a distance of up to 17 years. */
+static int64_t draw_time(const struct clock_model *m, int64_t earlier_ms)
+{
+    struct rng *rng = sim_rng(m->cluster->sim);
+    for (;;) {
+        uint64_t kind = rng_below(rng, 12);
+        int64_t size_ms = (int64_t)rng_below(rng, UINT64_C(256) << rng_below(rng, kind < 8 ? 14 : 32));
+        int64_t base_ms = kind == 0  ? 0
+                          : kind < 3 ? earlier_ms
+                          : kind < 5 ? time_after(0, wall_of(m))
+                                     : wall_of(m);
+        int64_t to_ms = rng_below(rng, 2) == 0 ? base_ms + size_ms : base_ms - size_ms;
+        if (to_ms >= 0 && is_between_ticks(to_ms)) return to_ms;
+    }
+}
+static void deploy_schedule(const struct clock_model *m)
+{
+    struct cluster *cluster = m->cluster;
+    if (m->has_inputs)
+        update(cluster, SCHEDULE WINDOWS);
+    else
+        INVARIANT(cluster_put(cluster, "g", 1, "connector mq = mqtt(host: \\\"" SYSTEM_BROKER "\\\")\\n" SCHEDULE));
+}
+static void disturb(const struct clock_model *m)
+{
+    struct cluster *cluster = m->cluster;
+    const struct instance *instance = pipeline_of(cluster);
+    switch (rng_below(sim_rng(cluster->sim), 8)) {
+    case 0: sim_kill(cluster->sim, instance->current.worker->id); break;
+    case 1: sim_hang(cluster->sim, instance->current.worker->id); break;
+    case 2: migrate_with_clock(cluster, instance->standby.worker->id, m->offset_ms); break;
+    case 3: deploy_schedule(m); break;
+    default: break;
+    }
+    sim_run_ms(cluster->sim, 2000 + rng_below(sim_rng(cluster->sim), 3000));
+    cluster_repair(cluster);
+}
+static bool run_steps(struct clock_model *m)
+{
+    struct sim *sim = m->cluster->sim;
+    int64_t earlier_ms = wall_of(m);
+    for (uint32_t i = 0; i < STEPS; i++) {
+        if (!wait_until_settled(m->cluster) || !sim_run_until(sim, can_step, m, GRID_MS)) return false;
+        int64_t from_ms = wall_of(m), to_ms = draw_time(m, earlier_ms);
+        step_clocks(m, to_ms);
+        /* A step forward that the primary does not live to notice is downtime for its successor. */
+        if (to_ms > from_ms) sim_run_ms(sim, 1200);
+        for (uint64_t n = rng_below(sim_rng(sim), 3); m->has_inputs && n > 0; n--)
+            system_broker_add_input(broker_of(m->cluster));
+        disturb(m);
+        earlier_ms = from_ms;
+    }
+    sim_run_ms(sim, 4 * GRID_MS);
+    if (!wait_until_settled(m->cluster) || !sim_run_until(sim, can_step, m, GRID_MS)) return false;
+    model_run(m);
+    return true;
+}
+
+TEST(timers_match_a_model_through_clock_steps_and_failovers)
+{
+    uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", TEST_MANY(8, 2));
+    for (uint64_t seed = first; seed < first + count; seed++) {
+        struct clock_model m = {
+            .cluster = cluster_new(&(struct cluster_options){
+                .coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = seed, .model = &system_model}),
+ .has_inputs = seed % 2 == 1};
+        struct sim *sim = m.cluster->sim;
+        system_broker_set_load(broker_of(m.cluster), false);
+        INVARIANT(sim_run_until_leader(sim, 5000) != 0);
+        sim_run_ms(sim, 2000);
+        set_clocks(&m, INT64_C(1800000001000));
+        for (uint32_t i = 0; i < TIMERS; i++) m.next_ms[i] = time_after(i, wall_of(&m));
+        deploy_schedule(&m);
+        bool has_run = run_steps(&m);
+        struct bytes got = system_broker_ticks(broker_of(m.cluster)), expected = bytes_buffer_view(&m.ticks);
+        struct system_tick a = {0}, b = {0};
+        while ((got.length > 0 || expected.length > 0) && a.timer == b.timer && a.at_ms == b.at_ms) {
+            if (!bytes_take(&got, &a, sizeof a)) a = (struct system_tick){0};
+            if (!bytes_take(&expected, &b, sizeof b)) b = (struct system_tick){0};
+        }
+        if (!has_run || a.timer != b.timer || a.at_ms != b.at_ms)
+            test_fail(__FILE__, __LINE__, "%.*s\nseed %u: timer %u fired for %" PRId64 ", expected %u for %" PRId64,
+                      TEXT_ARGS(sim_trace_text(sim)), (unsigned)seed, (unsigned)a.timer, a.at_ms, (unsigned)b.timer,
+                      b.at_ms);
+        struct system_counts counts = system_broker_counts(broker_of(m.cluster));
+        CHECK_INT(counts.windowed, counts.inputs);
+        CHECK_INT(pipeline_of(m.cluster)->states_lost, 0);
+        bytes_buffer_free(&m.ticks);
+        cluster_free(m.cluster);
+    }
 }

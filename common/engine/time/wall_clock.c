@@ -3,6 +3,7 @@
 
 #include "common/base/mem.h"
 #include "common/engine/operators/alarm.h"
+#include "common/engine/operators/timer.h"
 #include "common/engine/time/expiry.h"
 #include "common/engine/time/partitions.h"
 
@@ -191,7 +192,6 @@ void pipeline_set_listening(struct pipeline *p, uint32_t route, enum pipeline_li
 static void close_other_windows(struct pipeline *p, struct stage *stage, int64_t to_ms)
 {
     int64_t due_ms;
-    p->scheduler.target_ms = to_ms;
     /* All keys share their next boundary, because the timers up to the step have fired. */
     while ((due_ms = store_due_ms(&stage->store)) != STORE_NEVER) {
         if (due_ms > to_ms && window_start_of(stage, due_ms) <= to_ms) break;
@@ -199,16 +199,16 @@ static void close_other_windows(struct pipeline *p, struct stage *stage, int64_t
     }
 }
 
-static void step_processing_time(struct pipeline *p, int64_t to_ms)
+static void move_clock(struct pipeline *p, int64_t to_ms)
 {
     int64_t by_ms = to_ms - p->scheduler.clock_ms;
+    p->scheduler.target_ms = to_ms;
     for (uint32_t i = 0; i < p->scheduler.stages_count; i++)
         if (p->scheduler.stages[i]->timing.period != NULL) close_other_windows(p, p->scheduler.stages[i], to_ms);
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
         struct stage *stage = p->stages.stateful[i];
-        if (stage->class->start != NULL)
-            stage->class->start(p, stage, to_ms);
-        else if (stage->timing.period == NULL)
+        if (stage->class == &timer_class) continue;
+        if (stage->timing.period == NULL)
             shift_stage(p, stage, by_ms);
         else
             stage_shift_marks(stage, p->scheduler.clock_ms, by_ms);
@@ -219,70 +219,55 @@ static void step_processing_time(struct pipeline *p, int64_t to_ms)
     for (uint32_t i = 0; i < p->stages.stateful_count; i++) stage_propagate_marks(p, p->stages.stateful[i]);
 }
 
+/* A small step back would reopen a window that has been published. The program clock waits at its end instead. */
+static int64_t clock_after_step(const struct pipeline *p, int64_t to_ms)
+{
+    int64_t clock_ms = to_ms;
+    for (uint32_t i = 0; !p->is_legacy && i < p->scheduler.stages_count; i++) {
+        const struct period *period = p->scheduler.stages[i]->timing.period;
+        int64_t start_ms = period == NULL ? to_ms : period_start(period, period_end(period, p->scheduler.clock_ms), 1);
+        if (start_ms <= to_ms + LIMIT_CLOCK_HOLD_MS) clock_ms = clock_later(clock_ms, start_ms);
+    }
+    return clock_ms;
+}
+
+/* Returns the timer() that is due first, or NULL if none is due by `until_ms`. */
+static struct stage *first_due_timer(const struct pipeline *p, int64_t until_ms)
+{
+    struct stage *first = NULL;
+    for (uint32_t i = 0; i < p->scheduler.stages_count; i++) {
+        struct stage *stage = p->scheduler.stages[i];
+        if (stage->class != &timer_class || store_due_ms(&stage->store) > until_ms) continue;
+        first = stage;
+        until_ms = store_due_ms(&stage->store) - 1;
+    }
+    return first;
+}
+
+/* The step stops at each missed time, so that no operator sees the clock go back. */
+static void step_processing_time(struct pipeline *p, int64_t to_ms)
+{
+    for (uint32_t i = 0; i < p->scheduler.stages_count; i++)
+        if (p->scheduler.stages[i]->class == &timer_class) timer_step(p, p->scheduler.stages[i], to_ms);
+    for (struct stage *stage; (stage = first_due_timer(p, to_ms)) != NULL;) {
+        int64_t due_ms = store_due_ms(&stage->store);
+        if (due_ms > p->scheduler.clock_ms) move_clock(p, due_ms);
+        clock_fire(p, stage, due_ms);
+    }
+    move_clock(p, to_ms);
+}
+
 void pipeline_step_clock(struct pipeline *p, uint64_t from_ms, uint64_t to_ms)
 {
     int64_t before_ms = clock_later((int64_t)from_ms, last_reading(p));
     pipeline_advance(p, (uint64_t)before_ms);
     while (!pipeline_catch_up(p, (uint64_t)before_ms)) continue;
-    if (p->event_time == NULL) step_processing_time(p, (int64_t)to_ms);
-    gap_step_clock(p, before_ms, (int64_t)to_ms);
-    advisory_step_clock(p, (int64_t)to_ms - before_ms);
-    watermark_shift(&p->watermark, (int64_t)to_ms - before_ms);
+    int64_t after_ms = p->event_time == NULL ? clock_after_step(p, (int64_t)to_ms) : (int64_t)to_ms;
+    if (p->event_time == NULL) step_processing_time(p, after_ms);
+    gap_step_clock(p, before_ms, after_ms);
+    advisory_step_clock(p, after_ms - before_ms);
+    watermark_shift(&p->watermark, after_ms - before_ms);
     limit_outages(p);
-}
-
-/* Returns the shortest `expires` that the events of `timer` reach after they changed state, or INT64_MAX. */
-static int64_t stateful_expires_ms(const struct pipeline *p, const struct program_operator *timer)
-{
-    enum reach { UNREACHED, DIRECT, STATEFUL } *reach = mem_zalloc_array(p->program->streams_count + 1, sizeof *reach);
-    int64_t shortest_ms = INT64_MAX;
-    for (uint32_t i = 0; i < p->program->streams_count; i++) {
-        uint32_t s = p->scheduler.stream_order[i];
-        const struct program_stream *stream = &p->program->streams[s];
-        for (uint32_t k = 0; k < stream->inputs_count && !program_is_table_input(stream, k); k++) {
-            const struct program_input *in = &stream->inputs[k];
-            if (in->kind == PROGRAM_INPUT_STREAM && reach[in->stream] > reach[s]) reach[s] = reach[in->stream];
-        }
-        for (uint32_t k = 0; k < stream->operators_count; k++) {
-            const struct program_operator *op = &stream->operators[k];
-            if (op == timer)
-                reach[s] = DIRECT;
-            else if (reach[s] == DIRECT && op->identity != NULL && op->kind != OPERATOR_LOOKUP)
-                reach[s] = STATEFUL;
-            int64_t expires_ms = (int64_t)op->sink.expires_ms;
-            if (reach[s] == STATEFUL && expires_ms != 0 && expires_ms < shortest_ms) shortest_ms = expires_ms;
-        }
-    }
-    free(reach);
-    return shortest_ms;
-}
-
-/* All timers that are due at `due_ms` fire together, so each of them can rule the time out. */
-static bool may_fire_late(const struct pipeline *p, int64_t due_ms, int64_t now_ms, int64_t visited_ms)
-{
-    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
-        if (p->stages.stateful[i]->class != &timer_class) continue;
-        const struct program_operator *op = p->stages.stateful[i]->op;
-        int64_t first_ms = period_end(&op->period, due_ms - 1), second_ms = period_end(&op->period, first_ms);
-        if (second_ms <= now_ms) return false;
-        if (first_ms != due_ms) continue;
-        bool has_fired = due_ms <= visited_ms && visited_ms < second_ms;
-        if (has_fired || now_ms - due_ms >= stateful_expires_ms(p, op)) return false;
-    }
-    return true;
-}
-
-uint64_t pipeline_first_missed_timer_ms(const struct pipeline *p, uint64_t from_ms, uint64_t to_ms, uint64_t visited_ms)
-{
-    int64_t first_ms = 0;
-    for (uint32_t i = 0; p->event_time == NULL && i < p->stages.stateful_count; i++) {
-        const struct stage *stage = p->stages.stateful[i];
-        if (stage->class != &timer_class) continue;
-        int64_t last_ms = period_start(&stage->op->period, period_end(&stage->op->period, (int64_t)to_ms), 1);
-        bool is_first = last_ms > (int64_t)from_ms && (first_ms == 0 || last_ms < first_ms);
-        if (is_first && may_fire_late(p, last_ms, (int64_t)to_ms, (int64_t)visited_ms)) first_ms = last_ms;
-    }
-    return (uint64_t)first_ms;
 }
 
 int64_t pipeline_restart(struct pipeline *p, uint64_t now_ms)

@@ -10,7 +10,7 @@ import pytest
 from tests.harness.cluster import Cluster
 from tests.harness.load import new_client
 from tests.harness.postgres import Postgres
-from tests.harness.preload import rewindable_clock, set_clock
+from tests.harness.preload import move_clock, rewindable_clock, set_clock
 from tests.harness.process import wait_until
 from tests.harness.stateful import placement_field, placement_of, wait_in_sync, wait_moved
 
@@ -140,7 +140,7 @@ def test_clock_steps_keep_windows_and_timeouts_running_across_a_takeover(tmp_pat
 
 def schedule(name, topic=None):
     """Returns a rule that sends a command at 06:00. With `topic`, it also counts the inputs of each day."""
-    source = f"""stream Daily = timer(1d, at: "06:00")
+    source = f"""stream Daily = timer(1d, at: "06:00", zone: "UTC")
         .to(mq, topic: "out/{name}", payload: {{at: to_int(event_time())}}, expires: 10m)\n"""
     counts = f"""stream N = R.from(mq, topic: "{topic}").window(1d).aggregate(n: count(), at: to_int(window_end()))
         .emit(rule: "{name}", n, at).to(mq, topic: "out/n")\n"""
@@ -181,8 +181,7 @@ def test_rules_without_inputs_follow_clock_steps(tmp_path):
             wait_until(are_journals_idle, 30, "the journals to stay unchanged")
             cluster.wait_standbys("g")
             primary = cluster.worker(placement_of(cluster)[0])
-            # The first step jumps over 06:00, so it takes two records.
-            assert (metric(primary, "clock_steps_total"), metric(primary, "state_diverged_total")) == (3, 0)
+            assert (metric(primary, "clock_steps_total"), metric(primary, "state_diverged_total")) == (2, 0)
             set_clock(trigger, six_s + day_s + 7200)  # The command of that day has expired.
             primary.kill()
             wait_until(lambda: primary.id not in {w for w, _ in cluster.placements().values()}, 30, "the takeover")
@@ -195,9 +194,9 @@ def test_a_step_over_a_schedule_sends_the_commands_that_have_not_expired(tmp_pat
     trigger, day_s = tmp_path / "clock", 86400
     six_s = int(time.time()) // day_s * day_s + 6 * 3600
     rule = "".join(
-        f"""stream {name} = timer(1d, at: "{at}")
+        f"""stream {name} = timer(1d, at: "{at}", zone: "UTC")
             .to(mq, topic: "out/p", payload: {{at: to_int(event_time())}}{expires})\n"""
-        for name, at, expires in [("Late", "06:02", ""), ("Fresh", "06:00", ", expires: 10m")]
+        for name, at, expires in [("Late", "06:02", ", expires: null"), ("Fresh", "06:00", ", expires: 10m")]
     )
     set_clock(trigger, six_s - 7200)
     with Cluster(coordinators=1, workers=2, env=rewindable_clock(trigger, 0)) as cluster:
@@ -262,9 +261,9 @@ def days_of(device, name, count, first_s):
 def test_a_command_that_waits_after_a_missed_time_expires_by_the_corrected_clock(tmp_path, wait):
     trigger, day_s = tmp_path / "clock", 86400
     six_s = int(time.time()) // day_s * day_s + 6 * 3600
-    rule = f"""stream Daily = timer(1d, at: "06:00").{wait}
+    rule = f"""stream Daily = timer(1d, at: "06:00", zone: "UTC").{wait}
         .to(mq, topic: "out/p", payload: {{at: to_int(now())}}, expires: 10m)
-        stream Other = timer(1d, at: "06:00").to(mq, topic: "out/other")"""
+        stream Other = timer(1d, at: "06:00", zone: "UTC").to(mq, topic: "out/other", expires: null)"""
     with running_schedule(trigger, rule, six_s - 7200) as (_, worker, device):
         step_clock(worker, trigger, six_s + 6 * 3600)
         time.sleep(4)  # The late command would be sent meanwhile.
@@ -278,7 +277,7 @@ def test_a_command_that_waits_after_a_missed_time_expires_by_the_corrected_clock
 def test_a_step_over_a_schedule_keeps_pending_delays_and_sends_no_burst(tmp_path):
     trigger, day_s = tmp_path / "clock", 86400
     six_s = int(time.time()) // day_s * day_s + 6 * 3600
-    sink = '.to(mq, topic: "out/%s", payload: {at: to_int(event_time())})\n'
+    sink = '.to(mq, topic: "out/%s", payload: {at: to_int(event_time())}, expires: null)\n'
     rule = schedule("on") + "stream Off = Daily.delay(30m)" + sink % "off" + "stream Tick = timer(1h)" + sink % "tick"
     with running_schedule(trigger, rule, six_s - 7200) as (_, worker, device):
         step_clock(worker, trigger, six_s + 10)
@@ -290,23 +289,40 @@ def test_a_step_over_a_schedule_keeps_pending_delays_and_sends_no_burst(tmp_path
         assert metric(worker, "state_diverged_total") == 0
 
 
-@pytest.mark.parametrize("period", ["1s", "1h"])
-def test_a_missed_time_does_not_swallow_a_change(tmp_path, period):
+def test_missed_times_fire_in_order_beside_inputs_and_a_faster_timer(tmp_path):
     trigger = tmp_path / "clock"
     six_s = int(time.time()) // 86400 * 86400 + 6 * 3600
-    rule = f"""stream On = timer({period}).emit(on: to_int(event_time()) >= {six_s * 1000}).changed(on).where(on)
-        .to(mq, topic: "out/on", payload: {{on: on}}, expires: 10m)"""
-    with running_schedule(trigger, schedule("p") + rule, six_s - 7200, workers=1) as (_, worker, device):
-        step_clock(worker, trigger, six_s + 3 * 3600 - 3)
-        assert wait_until(lambda: device.outputs("on"), 15, "the change") == [{"on": True}]
+    rule = ECHO % "" + "".join(
+        f'''stream {name} = timer({arguments}).to(mq, topic: "out/v", payload: "{name}", expires: {expires})\n'''
+        for name, arguments, expires in [
+            ("Off", '1d, at: "06:30", zone: "UTC"', "null"),
+            ("Beat", "1h", "null"),
+            ("Stale", '1d, at: "06:10", zone: "UTC"', "10m"),
+            ("On", '1d, at: "06:00", zone: "UTC"', "3h"),
+        ]
+    )
+    with running_schedule(trigger, rule, six_s - 600) as (_, worker, device):
+        step_clock(worker, trigger, six_s + 7320)
+        device.send(1)
+        assert [m.payload for m in device.messages if m.topic == "out/v"] == [b"On", b"Off", b"Beat"]
+
+
+def test_steps_below_a_second_add_up(tmp_path):
+    trigger = tmp_path / "clock"
+    six_s = int(time.time()) // 86400 * 86400 + 6 * 3600
+    with running_schedule(trigger, schedule("p").replace("10m", "4s"), six_s - 30, workers=1) as (_, _, device):
+        for _ in range(8):
+            move_clock(trigger, 0.8)
+            time.sleep(1.2)
+        assert days_of(device, "p", 1, six_s) == [0]
 
 
 def test_a_missed_time_waits_for_the_lookup_table(tmp_path):
     trigger = tmp_path / "clock"
     six_s = int(time.time()) // 86400 * 86400 + 6 * 3600
     rule = """stream Plan = Row.from(db, query: "SELECT 1 AS id, 7 AS level FROM pg_sleep(3)")
-        stream Daily = timer(1d, at: "06:00").emit(id: 1).lookup(Plan, id)
-            .to(mq, topic: "out/p", payload: {level: Plan.level})"""
+        stream Daily = timer(1d, at: "06:00", zone: "UTC").emit(id: 1).lookup(Plan, id)
+            .to(mq, topic: "out/p", payload: {level: Plan.level}, expires: null)"""
     set_clock(trigger, six_s - 7200)
     with Postgres() as db, Cluster(coordinators=1, workers=1, env=rewindable_clock(trigger, 0)) as cluster:
         cluster.add_mqtt_connector()
@@ -345,7 +361,7 @@ def test_a_clock_that_returns_does_not_repeat_a_command(tmp_path, is_reboot):
 @pytest.mark.parametrize("client", ["native", "paho"])
 def test_idle_sources_close_windows_and_late_inputs_become_one_dead_letter(client):
     """The second connection never delivers anything, so only its pings let the watermark advance."""
-    source = ECHO % ', time: ts, time_unit: "ms", idle: 100ms, dead_letter: "out/dead"' + COUNTS
+    source = ECHO % ', time: ts, time_unit: "ms", allowed_lateness: 0s, idle: 100ms, dead_letter: "out/dead"' + COUNTS
     source += 'stream Again = In.window(1s).aggregate(n: count())\nstream Q = Rare.from(other, topic: "q", time: ts)'
     with running(source, client) as (_, worker, device):
         sent_ms = device.send(1, ts=now_ms())
