@@ -378,8 +378,8 @@ def test_idle_sources_close_windows_and_late_inputs_become_one_dead_letter(clien
 
 def test_a_worker_with_a_clock_in_the_past_loses_nothing_and_rows_may_come_early(tmp_path):
     trigger, day_ms = tmp_path / "behind", 86_400_000
-    source = """stream Price = P.from(mq, topic: "price", time: ts).to(mq, topic: "out/price")
-stream In = R.from(mq, topic: "in", time: ts)
+    source = """stream Price = P.from(mq, topic: "price", time: ts, idle: null).to(mq, topic: "out/price")
+stream In = R.from(mq, topic: "in", time: ts, allowed_lateness: 0s, idle: null)
 stream Echo = In.emit(n, at: ts).to(mq, topic: "out/echo")
 stream Cost = In.lookup(Price, n).to(mq, topic: "out/cost")
 stream N = In.window(1ms).aggregate(n: sum(n), at: to_int(window_start())).to(mq, topic: "out/n")"""
