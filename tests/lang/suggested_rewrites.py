@@ -299,6 +299,13 @@ LOOK_ALIKES = [
         ".emit(n: (prev(n) ?? 0) + f(x)).where(n > 0).emit(x: n)\nfn f(v): if v == 2 then null else v",
         [1, 4, 8, 13],
     ),
+    (
+        ".emit(n: f(x != 2, prev(n), x))\nfn f(on, was, t): if on then was ?? t else null",
+        'return "reset"',
+        ".emit(n: f(if x != 2 then x else null, prev(n))).where(n > 0).emit(x: n)"
+        "\nfn f(v, was): if v is null then null else (was ?? 0) + v",
+        [1, 4, 8, 13],
+    ),
 ]
 CORRECT = [
     ".where((x & 1) and id or (1 & x >> 1) == true).where(x & 1)",

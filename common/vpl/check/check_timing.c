@@ -113,6 +113,14 @@ static void check_join_window(struct front *front, const struct ast *ast, const 
     struct origins origins = {0};
     find_origins(ast, stream, false, &origins);
     if (!origins.is_unrelated) return;
+    for (uint32_t i = 0; i < stream->ops.count; i++) {
+        if (!op_is(&stream->ops.items[i], OP_ID_WINDOW)) continue;
+        const struct expr *count = stream->ops.items[i].args.items[0].value;
+        report(front, E134, count->at, front_corrected(front, count->from, count->to, "5m"),
+               "this join needs a `.window(...)` with a duration");
+        report_keeping(front, count->from, count->to, "1m", "use `.window(1m)` for the join");
+        return;
+    }
     struct insertion end = {stream->source_to, stream->source_at};
     const struct op *on = stream->ops.count > 0 && op_is(stream->ops.items, OP_ID_ON) ? stream->ops.items : NULL;
     if (on != NULL && intent_is_one_line(front, end.offset, on->to)) end.offset = on->to;
