@@ -127,7 +127,8 @@ def test_diagnostics_do_not_leak_passwords(keyed_cluster):
     operator, viewer = (Api(keyed_cluster.coordinators[0].url, key) for key in ("k-op", "k-view"))
     keyed_cluster.add_mqtt_connector(url="mqtt://u:s3cret@127.0.0.1:9")
     cycle = (
-        'connector own = mqtt(url: "mqtt://u:{}@127.0.0.1:{}")\nstream A = B.from(mq, topic: "a").to(own, topic: "a")'
+        'connector own = mqtt(url: "mqtt://u:{}@127.0.0.1:{}")\n'
+        'stream A = B.from(mq, topic: "a").where(v > 0).to(own, topic: "a")'
     )
     reported = [
         [d["code"] for d in viewer.post("validate", {"source": cycle.format(*url)}).json["diagnostics"]]
