@@ -653,10 +653,7 @@ static int64_t draw_time(const struct clock_model *m, int64_t earlier_ms)
     for (;;) {
         uint64_t kind = rng_below(rng, 12);
         int64_t size_ms = (int64_t)rng_below(rng, UINT64_C(256) << rng_below(rng, kind < 8 ? 14 : 32));
-        int64_t base_ms = kind == 0  ? 0
-                          : kind < 3 ? earlier_ms
-                          : kind < 5 ? time_after(0, wall_of(m))
-                                     : wall_of(m);
+        int64_t base_ms = kind == 0 ? 0 : kind < 3 ? earlier_ms : kind < 5 ? time_after(0, wall_of(m)) : wall_of(m);
         int64_t to_ms = rng_below(rng, 2) == 0 ? base_ms + size_ms : base_ms - size_ms;
         if (to_ms >= 0 && is_between_ticks(to_ms)) return to_ms;
     }
@@ -711,7 +708,7 @@ TEST(timers_match_a_model_through_clock_steps_and_failovers)
         struct clock_model m = {
             .cluster = cluster_new(&(struct cluster_options){
                 .coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = seed, .model = &system_model}),
- .has_inputs = seed % 2 == 1};
+            .has_inputs = seed % 2 == 1};
         struct sim *sim = m.cluster->sim;
         system_broker_set_load(broker_of(m.cluster), false);
         INVARIANT(sim_run_until_leader(sim, 5000) != 0);

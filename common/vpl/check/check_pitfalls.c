@@ -22,8 +22,16 @@ static bool may_name_field(const struct event_shape *shape, struct text path)
     return field.length > 0 && check_name_length(field) == field.length && !text_is(field, "all") &&
            !text_is(field, "total") && !text_is(field, "global");
 }
-/* A lookup can name a constant row, as in `site: "north"`. A composite key can have a constant tag. */
-static void check_key(struct checker *c, const struct event_shape *shape, const struct op *op, const struct expr *key)
+/* A lookup can name a constant row, as in `site: "north"`. So can the key of an alarm that expects that row. */
+static bool may_name_row(const struct stream_decl *stream, const struct op *op)
+{
+    bool is_expected = false;
+    for (const struct op *at = op; op_is(op, OP_ID_PARTITION_BY) && at < stream->ops.items + stream->ops.count; at++)
+        is_expected |= op_is(at, OP_ID_ALARM) && check_find_arg(&at->args, "expect") != NULL;
+    return is_expected || op_is(op, OP_ID_LOOKUP);
+}
+/* A composite key can have a constant tag. */
+static void check_key(struct checker *c, const struct stream_state *state, const struct op *op, const struct expr *key)
 {
     if (key != NULL && key->kind == EXPR_ARRAY && key->operands.count > 0) {
         for (uint32_t i = 0; i < key->operands.count; i++)
@@ -32,19 +40,20 @@ static void check_key(struct checker *c, const struct event_shape *shape, const 
     }
     if (!is_string_literal(key)) return;
     struct text text = key->literal.string;
-    report(c->front, !op_is(op, OP_ID_LOOKUP) && may_name_field(shape, text) ? E136 : W035, key->at,
+    report(c->front, !may_name_row(state->stream, op) && may_name_field(state->input_shape, text) ? E136 : W035,
+           key->at,
            front_format(c->front, "remove the quotes to use the field `%.*s`%s", TEXT_ARGS(text),
                         op_is(op, OP_ID_PARTITION_BY) ? ", or use `.partition_by()` to combine all events" : ""),
            "this key is a string literal, so it is the same for every event");
 }
-static void check_keys(struct checker *c, const struct event_shape *shape, const struct op *op)
+static void check_keys(struct checker *c, const struct stream_state *state, const struct op *op)
 {
     bool has_keys = op_is(op, OP_ID_PARTITION_BY) || op_is(op, OP_ID_DISTINCT) || op_is(op, OP_ID_CHANGED) ||
                     op_is(op, OP_ID_LOOKUP);
     for (uint32_t i = 0; i < op->args.count; i++) {
         const struct arg *arg = &op->args.items[i];
         bool is_window_key = text_is(arg->name.text, "while") || text_is(arg->name.text, "latest_by");
-        if (has_keys || (op_is(op, OP_ID_WINDOW) && is_window_key)) check_key(c, shape, op, arg->value);
+        if (has_keys || (op_is(op, OP_ID_WINDOW) && is_window_key)) check_key(c, state, op, arg->value);
     }
 }
 
@@ -63,9 +72,7 @@ static bool is_test(const struct checker *c, const struct event_shape *shape, co
     if (expr->kind != EXPR_CALL || expr->is_given) return expr_is_condition(expr);
     const struct fn_decl *function = map_get(&c->functions, expr->name);
     if (function == NULL) return expr->builtin != BUILTIN_COUNT && kind_of_builtin(expr->builtin) == KIND_BOOL;
-    const struct stmt *only = function->block.count == 1 ? function->block.items[0] : NULL;
-    return only != NULL && (only->kind == STMT_EXPR || only->kind == STMT_RETURN) && only->expr != NULL &&
-           expr_is_condition(only->expr);
+    return fn_only_expression(function) != NULL && expr_is_condition(fn_only_expression(function));
 }
 /* `count` counts the values that are not null, so false and 0 count too. */
 static bool check_counted_condition(void *self, struct expr *expr)
@@ -210,7 +217,7 @@ static void check_last_known(struct checker *c, const struct arg *item)
 void check_pitfalls(struct checker *c, struct stream_state *state, const struct op *op, bool has_prev)
 {
     bool is_built = op_is(op, OP_ID_SELECT) || op_is(op, OP_ID_EMIT);
-    check_keys(c, state->input_shape, op);
+    check_keys(c, state, op);
     check_topic_after_window(c, state, op);
     if (op_is(op, OP_ID_AGGREGATE)) check_aggregate_of_join(c, state, op);
     struct event_visit visit = {c, state};

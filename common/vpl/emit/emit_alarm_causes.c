@@ -35,12 +35,6 @@ struct builder {
 };
 
 /* ---- Operands ---- */
-static struct expr *only_expression(const struct fn_decl *function)
-{
-    const struct stmt *stmt = function->block.count == 1 ? function->block.items[0] : NULL;
-    return stmt != NULL && (stmt->kind == STMT_RETURN || stmt->kind == STMT_EXPR) ? stmt->expr : NULL;
-}
-
 static bool is_held(const struct tree *tree, const struct expr *expr)
 {
     return expr->held > 0 && expr != tree->part;
@@ -52,7 +46,7 @@ static struct operand resolve(struct builder *b, const struct tree *tree, struct
     while (!is_held(tree, at.expr) && b->inlined_left >= 0) {
         struct expr *expr = at.expr;
         bool is_call = expr->kind == EXPR_CALL && expr->builtin == BUILTIN_COUNT && !expr->is_given;
-        struct expr *body = is_call ? only_expression(b->e->ast->functions.items[expr->index]) : NULL;
+        struct expr *body = is_call ? fn_only_expression(b->e->ast->functions.items[expr->index]) : NULL;
         if (expr->kind == EXPR_UNARY && expr->opcode == OP_NOT) {
             at = (struct operand){expr->operands.items[0], at.call, !at.is_negated};
         } else if (at.call != NULL && inlined_argument(at.call, expr) != NULL) {

@@ -104,6 +104,12 @@ bool expr_is_condition(const struct expr *expr)
     return opcode == OP_AND || opcode == OP_OR || (opcode >= OP_EQUAL && opcode <= OP_NOT_IN);
 }
 
+struct expr *fn_only_expression(const struct fn_decl *function)
+{
+    const struct stmt *only = function != NULL && function->block.count == 1 ? function->block.items[0] : NULL;
+    return only != NULL && (only->kind == STMT_EXPR || only->kind == STMT_RETURN) ? only->expr : NULL;
+}
+
 bool expr_is_null_literal(const struct expr *expr)
 {
     return expr->kind == EXPR_LITERAL && expr->literal.kind == CONSTANT_NULL;

@@ -293,7 +293,7 @@ def test_missed_times_fire_in_order_beside_inputs_and_a_faster_timer(tmp_path):
     trigger = tmp_path / "clock"
     six_s = int(time.time()) // 86400 * 86400 + 6 * 3600
     rule = ECHO % "" + "".join(
-        f'''stream {name} = timer({arguments}).to(mq, topic: "out/v", payload: "{name}", expires: {expires})\n'''
+        f"""stream {name} = timer({arguments}).to(mq, topic: "out/v", payload: "{name}", expires: {expires})\n"""
         for name, arguments, expires in [
             ("Off", '1d, at: "06:30", zone: "UTC"', "null"),
             ("Beat", "1h", "null"),
