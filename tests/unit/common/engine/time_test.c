@@ -579,6 +579,36 @@ TEST(joins_and_sequences_span_a_step)
     EXPECT("", SEND, 55, 1);
 }
 
+TEST(a_small_step_back_reopens_no_window_and_repeats_no_timer)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, UNTIMED "stream W = In.window(100s).aggregate(n: count())\nstream T = timer(100s).emit()");
+    EXPECT("", SEND, 195, 0);
+    EXPECT("W@200{\"n\":1} T@200{} ", SEND, 201, 0);
+    EXPECT("", STEP, 202, 0, 194);
+    EXPECT("", SEND, 196, 0);
+    EXPECT("W@300{\"n\":2} T@300{} ", WAIT, 300);
+}
+
+TEST(a_missed_time_enters_the_window_of_that_time)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, "stream Slow = timer(1000s).emit()\nstream Fast = timer(300s).emit()\n"
+                   "stream W = merge(Slow, Fast).window(100s).aggregate(n: count())");
+    EXPECT("", WAIT, 950);
+    EXPECT("W@5100{\"n\":1} ", STEP, 960, 0, 5450);
+    EXPECT("W@5500{\"n\":1} ", WAIT, 5500);
+}
+
+TEST(downtime_fires_only_the_last_of_more_than_1000_periods)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, "stream T = timer(1s).aggregate(n: count()).where(n >= 1000).emit(n)");
+    EXPECT("", WAIT, 100);
+    EXPECT("T@1100{\"n\":1000} ", WAIT, 1100);
+    EXPECT("T@2101{\"n\":1001} ", WAIT, 2101);
+}
+
 TEST(a_step_closes_the_windows_that_do_not_contain_the_new_time)
 {
     OWNED(twins) t = {0};
@@ -586,10 +616,10 @@ TEST(a_step_closes_the_windows_that_do_not_contain_the_new_time)
                            "stream Hour = W.window(1h).aggregate(n: sum(n))\nstream T = timer(1000s).emit()");
     EXPECT("", SEND, 105, 0);
     EXPECT("", STEP, 106, 0, 102);
-    EXPECT("Each@110{\"n\":1} ", STEP, 103, 0, 2500);
+    EXPECT("Each@110{\"n\":1} T@2000{} ", STEP, 103, 0, 2500);
     EXPECT("", SEND, 2501, 0);
     EXPECT("Each@2510{\"n\":1} ", STEP, 2502, 0, 1500);
-    EXPECT("T@2000{} T@3000{} Hour@3600{\"n\":2} ", WAIT, 3600);
+    EXPECT("T@3000{} Hour@3600{\"n\":2} ", WAIT, 3600);
 }
 
 /* ---- Incomplete results ---- */
