@@ -79,30 +79,42 @@ def growths(readings, max_per_hour=math.inf):
         fastest = max(speeds, default=0)
         return max_per_hour == math.inf and 0 < 100 * step < rise and rise / seconds > 100 * fastest
 
+    def add(growth, duration):
+        is_backlog = 0 < 100 * max(usual) < growth and growth / duration <= 100 * max(speeds)
+        usual.append(0 if is_backlog else growth)
+        added.append(growth)
+        speeds.append(growth / duration)
+
+    def after_return(v):
+        """Returns the mark and the old mark after the reading."""
+        if old_mark is None or v < old_mark:
+            return mark, old_mark
+        regrowth = sum(added[level_start:])
+        is_glitch = v - mark[1] > 10 * max(regrowth, v - old_mark)
+        return (mark[0], min(v, old_mark + regrowth)) if is_glitch else mark, None
+
     mark = old_mark = jump = previous_time = None
-    run, rises, added, speeds, level_start = [], 0, [], [], 0
+    run, rises, added, usual, speeds, level_start = [], 0, [], [0], [], 0
     for index, (time, v) in enumerate(readings):
         mark, first = mark or (time, v), len(added)
         seconds, previous_time = max(time - (previous_time or time), 1), time
         is_coarse = mark[1] <= 1000 * min(filter(None, added), default=0)
         if is_coarse and run and run[0][1] == 0 and time - run[-1][0] >= 3 * HOUR_S and run[-1][1] < mark[1]:
-            added.append(run[-1][1])
-            speeds.append(run[-1][1] / max(run[-1][0] - mark[0], 1))
+            add(run[-1][1], max(run[-1][0] - mark[0], 1))
             old_mark, level_start, mark, run, jump = mark[1], first, run[-1], [], None
         if jump is not None and v >= mark[1]:
-            if v - mark[1] > (jump - mark[1]) / 2 > 0:
-                added.append(jump - mark[1])
-                speeds.append(added[-1] / seconds)
-                mark, run = (time, jump), []
+            base = mark[1] if old_mark is None or old_mark > jump else old_mark
+            if jump > mark[1] and v - base > (jump - base) / 2:
+                mark, old_mark = after_return(jump)
+                add(jump - mark[1], seconds)
+                mark, run = mark if jump == mark[1] else (time, jump), []
             jump = None
-        regrowth, largest = sum(added[level_start:]), max(added, default=0)
-        if old_mark is not None and v >= old_mark:
-            is_glitch = v - mark[1] > 10 * max(regrowth, v - old_mark)
-            mark, old_mark = (mark[0], min(v, old_mark + regrowth)) if is_glitch else mark, None
-        if is_jump(v - mark[1], largest or max(mark[1], 1) * (index > 1)):
+        largest, level = max(usual), after_return(v)[0][1]
+        if is_jump(v - level, largest or Fraction(max(level, 100) if level > 0 else 65534, 100) * (index > 1)):
             jump = v
             yield sum(added[first:])
             continue
+        mark, old_mark = after_return(v)
         if not run or not is_possible(run[-1], (time, v)):
             run, rises = [(time, v)], 0
         elif v > run[-1][1]:
@@ -119,8 +131,7 @@ def growths(readings, max_per_hour=math.inf):
             yield sum(added[first:])
             continue
         mark, run, jump = mark if v == mark[1] else (time, v), [], None
-        added.append(growth)
-        speeds.append(growth / seconds)
+        add(growth, seconds)
         yield sum(added[first:])
 
 
