@@ -152,7 +152,6 @@ static void add_paths(struct pipeline *p)
     for (uint32_t i = 0; i < program->paths_count; i++) {
         const struct program_path *path = &program->paths[i];
         p->scanner.nested[i] = PROGRAM_NONE;
-        p->scanner.reads_data |= path->segments_count > 1 && text_is(path->segments[0], "data");
         if (path->segments_count == 1 || count == SCAN_PATHS_MAX) continue;
         p->scanner.paths[count] = (struct scan_path){
             .field = path->field, .segments = path->segments, .segments_count = path->segments_count};
@@ -182,6 +181,14 @@ static void create_keys(struct pipeline *p)
     free(names);
 }
 
+static bool reads_data(const struct program *program)
+{
+    for (uint32_t s = 0; s < program->streams_count; s++)
+        for (uint32_t i = 0; i < program->streams[s].inputs_count; i++)
+            if (program->streams[s].inputs[i].reads.has_data) return true;
+    return false;
+}
+
 int pipeline_create(struct pipeline **out, const struct program *program, const struct pipeline_options *options,
                     struct diag_list *why)
 {
@@ -205,6 +212,7 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
     p->predicates = predicate_set_create(&p->vm);
     create_keys(p);
     p->scanner.cache = mem_zalloc(stream_cache_bytes(program));
+    p->scanner.reads_data = reads_data(program);
     routes_open(p);
     event_time_open(p);
     open_stages(p);
@@ -246,6 +254,7 @@ void pipeline_free(struct pipeline *p)
     free(p->scanner.values);
     free(p->scanner.cache);
     bytes_buffer_free(&p->input.elements);
+    text_builder_free(&p->input.merged);
     output_writer_free(&p->output);
     text_builder_free(&p->retained_topic);
     bytes_buffer_free(&p->retained_key);

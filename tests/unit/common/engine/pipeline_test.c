@@ -175,6 +175,54 @@ TEST(the_legacy_results_apply_only_while_they_are_selected)
     }
 }
 
+TEST(an_envelope_that_was_stored_with_the_legacy_results_stays_unwrapped)
+{
+    struct rig rig;
+    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
+                         "stream S = E.from(Mq, topic: \"in\").delay(1s).emit(a, b: data.a)"));
+    pipeline_set_legacy(rig.pipeline, true);
+    (void)send_input(&rig, 0, "in", "{\"type\":\"E\",\"data\":{\"a\":1}}");
+    pipeline_set_legacy(rig.pipeline, false);
+    (void)send_input(&rig, 0, "in", "{\"type\":\"E\",\"data\":{\"a\":2}}");
+    pipeline_advance(rig.pipeline, 5000);
+    CHECK(strstr(text_builder_cstr(&rig.output), ",\"a\":1}") != NULL);
+    CHECK(strstr(text_builder_cstr(&rig.output), ",\"a\":2,\"b\":2}") != NULL);
+    rig_close(&rig);
+}
+
+TEST(an_envelope_is_unwrapped_if_both_levels_exceed_the_payload_limit)
+{
+    struct rig rig;
+    OWNED(text_builder) payload = {0};
+    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\").emit(a, b: data.a)"));
+    text_append_format(&payload, "{\"type\":\"E\",\"data\":{\"a\":1,\"x\":\"%*s\"}}", LIMIT_PAYLOAD_BYTES_MAX / 2, "");
+    CHECK(strstr(send_input(&rig, 0, "in", text_builder_cstr(&payload)), ",\"a\":1}") != NULL);
+    rig_close(&rig);
+}
+
+TEST(a_key_below_data_selects_the_same_replica_with_and_without_an_envelope)
+{
+    struct rig rig;
+    struct pipeline *replica;
+    uint32_t owned = 0;
+    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream S = E.from(Mq, topic: \"in\").emit(id: data.id)"));
+    struct pipeline_options options = {.on_output = on_output, .self = &rig, .partition_key = "data.id", .replicas = 2};
+    CHECK_INT(pipeline_create(&replica, rig.program, &options, &rig.why), 0);
+    for (unsigned id = 0; id < 20; id++) {
+        struct pipeline_result results[2];
+        for (unsigned i = 0; i < 2; i++) {
+            char payload[64];
+            (void)snprintf(payload, sizeof payload, "{\"type\":\"E\",\"data\":{\"id\":%u}%s}", id, i ? ",\"x\":1" : "");
+            pipeline_input(replica, 0, TEXT("in"), bytes_of(payload, strlen(payload)), 1000, &results[i]);
+        }
+        CHECK_INT(results[0].is_for_other_replica, results[1].is_for_other_replica);
+        owned += !results[0].is_for_other_replica;
+    }
+    CHECK(owned > 0 && owned < 20);
+    pipeline_free(replica);
+    rig_close(&rig);
+}
+
 TEST(an_output_over_the_payload_limit_is_dropped_and_counted)
 {
     struct rig rig;
