@@ -47,10 +47,27 @@ static bool reads_item(const struct reset_search *search, const struct frame *fr
     return false;
 }
 
-/* `if v is null then null` skips a missing reading, and is meant to keep the previous value. */
-static bool is_guard(const struct expr *condition, bool is_then)
+/* True for a condition that consists of null tests. A null that it selects skips a missing reading. */
+static bool is_guard(const struct expr *expr)
 {
-    return condition != NULL && condition->kind == EXPR_IS_NULL && (condition->opcode == OP_IS_NULL) == is_then;
+    if (expr->kind == EXPR_IS_NULL || (expr->kind == EXPR_CALL && text_is(expr->name, "is_null"))) return true;
+    if (!expr_is_condition(expr)) return false;
+    bool has_only_guards = true;
+    for (uint32_t i = 0; i < expr->operands.count; i++) {
+        if (expr_is_null_literal(expr->operands.items[i])) return true;
+        has_only_guards &= is_guard(expr->operands.items[i]);
+    }
+    return has_only_guards;
+}
+
+/* True if `expr` is the previous value of the item, possibly with a default. */
+static bool is_previous(const struct reset_search *search, const struct frame *frame, const struct expr *expr)
+{
+    if (expr->kind == EXPR_CHAIN && expr->links.items[0].opcode == OP_COALESCE) expr = expr->operands.items[0];
+    const struct expr *argument = argument_of(frame, expr);
+    if (argument != NULL) return is_previous(search, frame->caller, argument);
+    return expr->kind == EXPR_CALL && text_is(expr->name, "prev") && expr->operands.count == 1 &&
+           reads_item(search, frame, expr, 0);
 }
 
 struct default_search {
@@ -97,39 +114,44 @@ static bool report_reset(const struct reset_search *search, const struct frame *
         hint = front_format(front, "return \"reset\", and pass `if prev(%.*s) == \"reset\" then null else prev(%.*s)`",
                             TEXT_ARGS(search->name), TEXT_ARGS(search->name));
     else if (null == NULL)
-        hint = front_format(front, "return `%s` instead", value);
+        hint = front_format(front, "return `%s`", value);
     else
         hint = front_corrected(front, null->from, null->to, value);
-    report(front, E110, at, hint,
-           "`prev(%.*s)` skips null, so this branch resets nothing; reset with a value, such as 0",
-           TEXT_ARGS(search->name));
+    const char *skip = "drop it with an earlier `.where`";
+    for (uint32_t i = 0; i < frame->call->operands.count; i++)
+        if (is_previous(search, frame->caller, frame->call->operands.items[i]))
+            skip = front_format(front, "return `%.*s`", TEXT_ARGS(frame->function->params.items[i].name.text));
+    report(front, E110, at, front_format(front, "to reset, %s; to skip the event, %s", hint, skip),
+           "`prev(%.*s)` skips null, so this branch resets nothing", TEXT_ARGS(search->name));
     return true;
 }
 
 static bool search_block(const struct reset_search *search, const struct frame *frame, const struct block *block,
-                         bool is_last);
+                         bool is_last, bool is_guarded);
 
-/* Searches the operands that can make all of `expr` null. Returns true after an error. */
+/* Searches the operands that can make all of `expr` null. `is_guarded` is set if the nearest enclosing condition
+ * passes is_guard(). Returns true after an error. */
 static bool search_expr(const struct reset_search *search, const struct frame *frame, const struct expr *expr,
-                        uint32_t depth)
+                        uint32_t depth, bool is_guarded)
 {
     if (!upstream_charge(search->c, depth)) return false;
     const struct expr *argument = argument_of(frame, expr), *definition = definition_of(frame, expr);
     const struct expr *value = argument != NULL ? argument : expr;
-    if (expr_is_null_literal(value)) return frame->caller != NULL && report_reset(search, frame, value->at, value);
-    if (definition != NULL) return search_expr(search, frame, definition, depth + 1);
+    if (expr_is_null_literal(value))
+        return frame->caller != NULL && !is_guarded && report_reset(search, frame, value->at, value);
+    if (definition != NULL) return search_expr(search, frame, definition, depth + 1, is_guarded);
     const struct fn_decl *function = expr->kind == EXPR_CALL ? map_get(&search->c->functions, expr->name) : NULL;
     if (function != NULL)
         return !function->has_syntax_error && function->params.count == expr->operands.count &&
                reads_item(search, frame, expr, depth) &&
-               search_block(search, &(struct frame){frame, function, expr, depth + 1}, &function->block, true);
+               search_block(search, &(struct frame){frame, function, expr, depth + 1}, &function->block, true, false);
     if (expr->kind != EXPR_IF && (expr->kind != EXPR_CHAIN || expr_is_condition(expr))) return false;
     uint32_t first = expr->kind == EXPR_IF                        ? 1
                      : expr->links.items[0].opcode == OP_COALESCE ? expr->operands.count - 1
                                                                   : 0;
     for (uint32_t i = first; i < expr->operands.count; i++) {
-        if (expr->kind == EXPR_IF && is_guard(expr->operands.items[0], i == 1)) continue;
-        if (search_expr(search, frame, expr->operands.items[i], depth + 1)) return true;
+        bool is_skip = expr->kind == EXPR_IF ? is_guard(expr->operands.items[0]) : is_guarded;
+        if (search_expr(search, frame, expr->operands.items[i], depth + 1, is_skip)) return true;
     }
     return false;
 }
@@ -138,27 +160,29 @@ static bool search_expr(const struct reset_search *search, const struct frame *f
 static bool search_branches(const struct reset_search *search, const struct frame *frame, const struct stmt *stmt,
                             bool is_last)
 {
-    const struct expr *condition = NULL, *previous = NULL;
-    for (uint32_t i = 0; i < stmt->branches.count; i++, previous = condition) {
-        condition = stmt->branches.items[i].condition;
-        if (condition != NULL ? is_guard(condition, true) : is_guard(previous, false)) continue;
-        if (search_block(search, frame, &stmt->branches.items[i].block, is_last)) return true;
+    bool is_guarded = false;
+    for (uint32_t i = 0; i < stmt->branches.count; i++) {
+        if (stmt->branches.items[i].condition != NULL) is_guarded = is_guard(stmt->branches.items[i].condition);
+        if (search_block(search, frame, &stmt->branches.items[i].block, is_last, is_guarded)) return true;
     }
-    bool is_open = is_last && stmt->branches.count == 1 && !is_guard(condition, false);
+    bool is_open = is_last && stmt->branches.count == 1 && !is_guarded;
     return is_open && report_reset(search, frame, stmt->at, NULL);
 }
 
 /* Searches the results of a block. If `is_last` is set, the value of its last statement is a result too. */
 static bool search_block(const struct reset_search *search, const struct frame *frame, const struct block *block,
-                         bool is_last)
+                         bool is_last, bool is_guarded)
 {
     for (uint32_t i = 0; i < block->count && upstream_charge(search->c, frame->depth); i++) {
         const struct stmt *stmt = block->items[i];
         bool is_result = is_last && i + 1 == block->count;
         if (stmt->kind == STMT_IF && search_branches(search, frame, stmt, is_result)) return true;
-        if (stmt->kind == STMT_RETURN && stmt->expr == NULL) return report_reset(search, frame, stmt->at, NULL);
+        is_guarded |= stmt->kind == STMT_IF && stmt->branches.count == 1 && i + 2 == block->count &&
+                      is_guard(stmt->branches.items[0].condition); /* The last statement acts as its `else`. */
+        if (stmt->kind == STMT_RETURN && stmt->expr == NULL)
+            return !is_guarded && report_reset(search, frame, stmt->at, NULL);
         if ((stmt->kind == STMT_RETURN || (stmt->kind == STMT_EXPR && is_result)) &&
-            search_expr(search, frame, stmt->expr, frame->depth))
+            search_expr(search, frame, stmt->expr, frame->depth, is_guarded))
             return true;
     }
     return false;
@@ -168,6 +192,6 @@ void check_resets(struct checker *c, const struct op *op)
 {
     for (uint32_t i = 0; i < op->args.count && c->ast->functions.count > 0; i++) {
         const struct arg *item = &op->args.items[i];
-        (void)search_expr(&(struct reset_search){c, i, item->name.text}, &(struct frame){0}, item->value, 0);
+        (void)search_expr(&(struct reset_search){c, i, item->name.text}, &(struct frame){0}, item->value, 0, false);
     }
 }
