@@ -17,6 +17,7 @@ static bool may_name_field(const struct event_shape *shape, struct text path)
 {
     struct text field;
     enum vpl_kind kind;
+    if (text_starts_with(path, "topic(")) return true;
     (void)text_cut(path, '.', &field, &path);
     if (shape != NULL) return shape_get(shape, field, &kind);
     return field.length > 0 && check_name_length(field) == field.length && !text_is(field, "all") &&
@@ -61,6 +62,7 @@ static void check_keys(struct checker *c, const struct stream_state *state, cons
 struct event_visit {
     struct checker *c;
     const struct stream_state *state;
+    const struct op *op;
 };
 
 /* True for a condition, for an item that stores one, and for a call of a function that tests one. */
@@ -74,21 +76,40 @@ static bool is_test(const struct checker *c, const struct event_shape *shape, co
     if (function == NULL) return expr->builtin != BUILTIN_COUNT && kind_of_builtin(expr->builtin) == KIND_BOOL;
     return fn_only_expression(function) != NULL && expr_is_condition(fn_only_expression(function));
 }
-/* `count` counts the values that are not null, so false and 0 count too. */
+/* Sets the expression to NULL if a `sum` has it as its argument. */
+static bool find_sum(void *self, struct expr *expr)
+{
+    const struct expr **counted = self;
+    if (*counted != NULL && is_call(expr, "sum") && expr->operands.count == 1 &&
+        expr_equal(expr->operands.items[0], *counted))
+        *counted = NULL;
+    return expr->resolved != RESOLVED_EARLIER_ITEM;
+}
+/* `count` counts the values that are not null, so false and 0 count too. That is meant in `sum(hot) / count(hot)`. */
 static bool check_counted_condition(void *self, struct expr *expr)
 {
     const struct event_visit *visit = self;
     struct checker *c = visit->c;
-    if (!is_call(expr, "count") || !expr->is_given || expr->operands.count != 1) return true;
+    if (!is_call(expr, "count") || !expr->is_given || expr->operands.count != 1)
+        return expr->resolved != RESOLVED_EARLIER_ITEM;
     const struct expr *arg = expr->operands.items[0];
     bool is_choice = arg->kind == EXPR_IF;
     for (uint32_t i = 1; is_choice && i < 3; i++)
         is_choice = arg->operands.items[i]->kind == EXPR_LITERAL && !expr_is_null_literal(arg->operands.items[i]);
-    if (is_choice) arg = arg->operands.items[0];
-    if (is_choice || is_test(c, visit->state->input_shape, arg))
-        report(c->front, E136, expr->at,
-               front_format(c->front, "to count them, use `sum(%s) ?? 0`", check_source_line(c, arg->from, arg->to)),
-               "`count` applied to a condition does not count the events that satisfy it");
+    if (!is_choice && !is_test(c, visit->state->input_shape, arg)) return true;
+    bool is_item = false;
+    for (uint32_t i = 0; i < visit->op->args.count; i++) {
+        is_item |= visit->op->args.items[i].value == expr;
+        expr_visit(visit->op->args.items[i].value, find_sum, &arg);
+    }
+    if (arg == NULL) return true;
+    /* A choice between numbers or bools already says which events count. */
+    if (is_choice && arg->operands.items[1]->literal.kind == CONSTANT_STRING) arg = arg->operands.items[0];
+    const char *sum =
+        front_format(c->front, is_item ? "sum(%s) ?? 0" : "(sum(%s) ?? 0)", check_source_line(c, arg->from, arg->to));
+    report(c->front, E136, expr->at,
+           front_format(c->front, "to count them, %s", front_corrected(c->front, expr->from, expr->to, sum)),
+           "`count` applied to a condition does not count the events that satisfy it");
     return true;
 }
 
@@ -187,7 +208,7 @@ static void check_topic_after_window(struct checker *c, struct stream_state *sta
     else if (stream->matches.count == 1 && stream->matches.items[0]->absence != NULL)
         state->timer = (struct timer_origin){"an absence", stream->match_key, false};
     if (state->timer.name == NULL || op->configures_source) return;
-    struct event_visit visit = {c, state};
+    struct event_visit visit = {c, state, op};
     for (uint32_t i = 0; i < op->args.count; i++) expr_visit(op->args.items[i].value, check_timer_result, &visit);
     for (uint32_t i = 0; op_is(op, OP_ID_TO) && i < op->sink.pieces.count; i++)
         expr_visit(op->sink.pieces.items[i].expr, check_timer_result, &visit);
@@ -220,8 +241,9 @@ void check_pitfalls(struct checker *c, struct stream_state *state, const struct 
     check_keys(c, state, op);
     check_topic_after_window(c, state, op);
     if (op_is(op, OP_ID_AGGREGATE)) check_aggregate_of_join(c, state, op);
-    struct event_visit visit = {c, state};
-    bool reads_window = (is_built || upstream_filter(op) != NULL) && follows_unaggregated_window(c, state, op);
+    struct event_visit visit = {c, state, op};
+    bool reads_window = (is_built || upstream_filter(op) != NULL || op_is(op, OP_ID_ALARM) || op_is(op, OP_ID_TO)) &&
+                        follows_unaggregated_window(c, state, op);
     for (uint32_t i = 0; i < op->args.count; i++) {
         struct expr *value = op->args.items[i].value;
         if (op_is(op, OP_ID_AGGREGATE)) expr_visit(value, check_counted_condition, &visit);
