@@ -1,22 +1,24 @@
 /* Checks what only the compiled program shows: the routes between its sinks and sources, and the owners of alarms. */
 #include "common/catalog/connector_type.h"
-#include "common/vpl/check/check.h"
+#include "common/vpl/check/check_intent.h"
 #include "common/vpl/program/feedback.h"
 #include "common/vpl/program/program_alarm.h"
 #include "common/vpl/program/program_key.h"
 #include "common/vpl/program/program_time.h"
 
-/* Returns the full position of the .to for `sink`. The compiled sink stores only the line and column. */
-static struct position sink_position(const struct stream_decl *stream, const struct program_sink *sink)
+/* Returns the .to for `sink`. The compiled sink stores only the line and column. */
+static const struct op *sink_op(const struct stream_decl *stream, const struct program_sink *sink)
 {
     uint32_t i = 0;
     while (stream->ops.items[i].name.at.line != sink->line || stream->ops.items[i].name.at.column != sink->column) i++;
-    return stream->ops.items[i].name.at;
+    return &stream->ops.items[i];
 }
 
-/* True if a stream passes every message from its source to a fixed topic of that source. */
-static bool is_endless(const struct feedback *loop)
+/* True if a stream passes every message from its source to a fixed topic of that source. A computed payload can
+ * be null for the echo, and is then not published. */
+static bool is_endless(const struct feedback *loop, const struct expr *payload)
 {
+    if (payload != NULL && payload->kind != EXPR_LITERAL && payload->kind != EXPR_MAP) return false;
     const struct program_stream *stream = loop->stream;
     for (const struct program_operator *op = stream->operators; &op->sink != loop->sink; op++)
         if (op->kind != OPERATOR_TO && op->kind != OPERATOR_EMIT && op->kind != OPERATOR_SELECT) return false;
@@ -28,14 +30,14 @@ static void warn_of_feedback(struct front *front, const struct ast *ast, const s
     struct feedback found[LIMIT_VPL_DIAGNOSTICS_MAX];
     uint32_t count = feedback_find(&program, 1, 1, found, ARRAY_COUNT(found));
     for (uint32_t i = 0; i < count; i++) {
-        struct position at = sink_position(ast->streams.items[found[i].stream - program->streams], found[i].sink);
+        const struct op *to = sink_op(ast->streams.items[found[i].stream - program->streams], found[i].sink);
         struct text name = found[i].stream->name, receiver = found[i].receiver->name;
         if (found[i].receiver == found[i].stream)
-            report(front, is_endless(&found[i]) ? E136 : W040, at,
+            report(front, is_endless(&found[i], to->sink.payload) ? E136 : W040, to->name.at,
                    "publish to a topic that the stream's sources do not subscribe to",
                    "feedback loop: `%.*s` receives its own output", TEXT_ARGS(name));
         else
-            report(front, W040, at, NULL, "feedback loop: `%.*s` receives its own output through `%.*s`",
+            report(front, W040, to->name.at, NULL, "feedback loop: `%.*s` receives its own output through `%.*s`",
                    TEXT_ARGS(name), TEXT_ARGS(receiver));
     }
 }
@@ -46,13 +48,17 @@ static void warn_of_mismatches(struct front *front, const struct ast *ast, const
     uint32_t count = feedback_find_mismatches(&program, 1, 1, found, ARRAY_COUNT(found));
     for (uint32_t i = 0; i < count; i++) {
         OWNED(text_builder) message = {0}, hint = {0};
-        struct position at = ast->streams.items[found[i].link.receiver - program->streams]->step.source.at;
+        const struct stream_decl *reader = ast->streams.items[found[i].link.receiver - program->streams];
         feedback_describe_mismatch(&found[i], "", "", &message, &hint);
         /* A wildcard is usually meant for devices, and only happens to match the output. */
         struct text filter = found[i].link.receiver->inputs->from.topic;
         bool is_exact = strpbrk(front_format(front, "%.*s", TEXT_ARGS(filter)), "+#*>") == NULL;
-        report(front, is_exact ? E136 : W042, at, front_format(front, "%s", text_builder_cstr(&hint)), "%s",
-               text_builder_cstr(&message));
+        if (is_exact) text_append_cstr(&hint, "; to read only other messages, set `type: \"event_type\"`");
+        report(front, is_exact ? E136 : W042, reader->step.source.at,
+               front_format(front, "%s", text_builder_cstr(&hint)), "%s", text_builder_cstr(&message));
+        uint32_t end =
+            reader->args.count > 1 ? reader->args.items[reader->args.count - 1].value->to : reader->source_to - 1;
+        if (is_exact) intent_keep_argument(front, (struct insertion){.offset = end}, "from", "type: \"event_type\"");
     }
 }
 

@@ -44,6 +44,11 @@ RULES = {
         "    .aggregate(x: sum(<<-v|(-v)>> ** 2))\n",
         ["to keep the results, add `.partition_by()` before `window` on line 1", "on line 2; this resets no state"],
     ),
+    "types": (
+        'stream S = R.from(mq, topic: "in/0").emit(v).to(mq, topic: "fan")\n'
+        'stream T = Command.from(mq, topic: "fan"<<|, type: "event_type">>).limit(5)\n',
+        ['to keep the results, add `type: "event_type"` to `from` on line 2; this resets no state'],
+    ),
     "hours": (
         'stream S = R.from(mq, topic: "in/0").aggregate(x: max(hour(ts<<|, "UTC">>)), n: count())\n',
         ['add `"UTC"` to `hour` on line 1; the state of `max(hour(ts))` in `S` is reset'],
