@@ -56,14 +56,10 @@ MISTAKES = [
     (".changed(x / 4, P, every: D)", ".changed(x / 4, {0}, every: D)", [0, 2, 4]),
     ('.changed("x")', ".changed({0})", ALL),
     (".changed(site, 2 * 5m)", ".changed(site, {1})", ALL),
-    (".window(1d).aggregate(x: count(x > 1))", ".window(1d).aggregate(x: {0})", [4]),
-    (".window(1d).aggregate(x: count(if x > 1 then 1 else 0))", ".window(1d).aggregate(x: {0})", [4]),
-    (".window(1d).aggregate(x: count(contains([1], x)))", ".window(1d).aggregate(x: {0})", [1]),
-    (".window(1d).aggregate(x: count(f(x)))\nfn f(v): v > 1", ".window(1d).aggregate(x: {0})\nfn f(v): v > 1", [4]),
-    (".emit(hot: x > 1).window(1d).aggregate(x: count(hot))", ".emit(hot: x > 1).window(1d).aggregate(x: {0})", [4]),
 ]
 # These mistakes are only probable, so they cause warning W035.
 SUSPECTS = [
+    (".where((x & 4) and id)", ".where({0} and id)", [5]),
     (".aggregate(x: count(), keep: 1d)", "{0}" + COUNT, [0] * 23 + [3, 3]),
     (".window(1h).aggregate(x: count(), keep: D)", "{0}" + COUNT, [0] * 23 + [3, 3]),
     (".window(1h).aggregate(x: count(), sliding: 2 * 5m)", "{0}" + COUNT, [1] * 4 + [2] * 4 + [3] * 8),
@@ -77,6 +73,15 @@ CORRECTED = [
     (".window(3).partition_by(id)" + COUNT, "E136", [3, 3], [1, 1, 2, 2]),
     (".window(session: 30m).partition_by(id)" + COUNT, "E136", [1] * 6, [3, 3]),
     (".window(while: x < 3).partition_by(id)" + COUNT, "E136", [1, 2], [1, 2]),
+    ("\n .window(3)\n .partition_by(id)\n " + COUNT, "E136", [3, 3], [1, 1, 2, 2]),
+    (".window(1d).aggregate(x: count(x > 1))", "E136", [4]),
+    (".window(1d).aggregate(x: 30 * count(x > 3) / count())", "E136", [10]),
+    (".window(1d).aggregate(x: count(if x > 1 then 1 else 0))", "E136", [4]),
+    (".window(1d).aggregate(x: count(if x > 1 then 0 else 1))", "E136", [2]),
+    ('.window(1d).aggregate(x: count(if x > 1 then "hot" else "ok"))', "E136", [4]),
+    (".window(1d).aggregate(x: count(contains([1], x)))", "E136", [1]),
+    (".window(1d).aggregate(x: count(f(x)))\nfn f(v): v > 1", "E136", [4]),
+    (".emit(hot: x > 1).window(1d).aggregate(x: count(hot))", "E136", [4]),
     (YEAR.format(12, "181d"), "E136", ["1969-07-01"]),
     (YEAR.format(12, "59d"), "E136", ["1969-03-01"]),
     (YEAR.format(12, "-334d"), "E136", ["1969-02-01"]),
@@ -100,6 +105,7 @@ CORRECTED = [
             ("if site == 1 then f(x != 2, prev(n)) else 0", "fn f(on, was): if on then (was ?? 0) + 1 else null"),
             ("g(x, prev(n))", "fn g(v, old): f(v != 2, old)\nfn f(on, was): if on then (was ?? 0) + 1 else null"),
             ("f(x != 2, prev(n))", "fn f(on, was):\n if not on: return null\n return (was ?? 0) + 1"),
+            ("f(x, prev(n))", "fn f(v, was):\n if v is null: return null\n if v != 2 then (was ?? 0) + 1 else null"),
             ("f(x != 2, prev(n))", "fn f(on, was):\n if on:\n  (was ?? 0) + 1\n else:\n  null"),
             ("f(x != 2, prev(n))", "fn f(on, was):\n let r = if on then (was ?? 0) + 1 else null\n r"),
             ("f(x != 2, (prev(n) ?? 0) + 1, null)", "fn f(on, a, b): if on then a else b"),
@@ -113,11 +119,41 @@ LOOK_ALIKES = [
     ('.partition_by(["site", "id"]).limit(1)', "string literal", '.emit(x).partition_by("id").limit(1)', [0]),
     (
         ".window(6).aggregate(x: count(not id))",
-        "`sum(not id) ?? 0`",
+        "sum(not id) ?? 0",
         ".window(6).aggregate(x: count(if id then x else null))",
         [3],
     ),
     (".window(6).emit(x: avg(x))", "array", ".emit(a: [x, 0]).window(6).emit(x: max(a))", ALL),
+    (".window(6).alarm(when: avg(x) > 2)", "array", ".window(6).alarm(when: max(x, id) > 2)", [3]),
+    ('.window(6).to(mq, topic: "o", payload: {m: avg(x)})', "array", ".window(6).emit(x: avg([x, x]))", ALL),
+    ('.partition_by("topic(0)").limit(1)', "string literal", ".partition_by(topic(0)).limit(1)", [0]),
+    (".emit(x: clamp(x, max: 3, min: 2))", "lower limit", ".emit(x: clamp(x, min: 2, max: 3))", [2, 2, 2, 3, 3, 3]),
+    (
+        ".window(6).aggregate(x: count(x > 2), y: sum(x > 1))",
+        "sum(x > 2)",
+        ".window(6).aggregate(x: sum(x > 2) / count(x > 2))",
+        [0.5],
+    ),
+    (
+        ".emit(h: x > 2).window(6).aggregate(x: count(h))",
+        "sum(h)",
+        ".emit(h: x > 2).window(6).aggregate(n: count(h), x: sum(h) / n)",
+        [0.5],
+    ),
+    ('.emit(x: name or "none")', "`??`", '.limit(1).emit(x: name ?? "none")', ["none"]),
+    (".window(6)" + COUNT + ".where(_incomplete is null)", "published message", ".where(_incomplete is null)", ALL),
+    (
+        '.to(mq, topic: "in", payload: {y: x})',
+        "feedback loop",
+        '.to(mq, topic: "in", payload: y * 2)\nstream T = S.emit(x)',
+        ALL,
+    ),
+    (
+        '.emit(y: x).to(mq, topic: "set")\nstream T = Q.from(mq, topic: "set").emit(x)',
+        '`type: "event_type"`',
+        '.emit(y: x).to(mq, topic: "set")\nstream T = Q.from(mq, topic: "set", type: "event_type")\nstream U = merge(T, R).emit(x)',
+        ALL,
+    ),
     (".window(6).emit(x: avg(x * 2))", "array", ".window(6).emit(x: x * max(A))\nconst A = [1]", ALL),
     (".window(6).where(max(R.x) > 1)", "array", ".window(6).emit(x: avg(x))\nfn avg(v): v", ALL),
     (
@@ -191,6 +227,12 @@ LOOK_ALIKES = [
                 ".where(x <= 3).alarm(when: x < 1, clear: x >= 3)",
                 [3],
             ),
+            (".where(id == true).alarm(when: id)", ".where(site == true).alarm(when: id)", [2, 4]),
+            (
+                '.emit(x, s: to_string(id)).where(s == "1").alarm(when: s != "0")',
+                '.emit(x, s: to_string(id)).where(s != "2").alarm(when: s != "0")',
+                [2, 4],
+            ),
             (".where(x < 3).alarm(when: x < 3 or id)", ".where(x < 3).alarm(when: x < 3 and id)", [2]),
             (".where(x < 3).alarm(when: not (x >= 3))", ".where(x < 3).alarm(when: x < 1, clear: x > 3 or id)", [1]),
             (
@@ -210,7 +252,19 @@ LOOK_ALIKES = [
             ),
         ]
     ),
-    (HELD + ".alarm(absent: 30m)", "holds the last value", HELD + ".changed(x).alarm(absent: 30m)", [1]),
+    (HELD + ".alarm(absent: 30m)", "silent key", HELD + ".changed(x).alarm(absent: 30m)", [1]),
+    (
+        ".window(20m, keep: 1d).aggregate(x: avg(site)).alarm(absent: 30m)",
+        "silent key",
+        ".window(20m, keep: 1d).aggregate(x: avg(site)).where(x > 0).alarm(absent: 30m)",
+        [1],
+    ),
+    (
+        f".where(site == 1 and {NIGHT}).window(months: 1).aggregate(x: increase(x))",
+        "growth at other times",
+        '.where(hour(event_time(), "UTC") == 0).window(months: 1).aggregate(x: increase(x))',
+        [2],
+    ),
     (
         f".where({NIGHT}).window(1d).aggregate(x: increase(x))",
         "growth at other times",
@@ -305,6 +359,21 @@ LOOK_ALIKES = [
         ".emit(n: f(if x != 2 then x else null, prev(n))).where(n > 0).emit(x: n)"
         "\nfn f(v, was): if v is null then null else (was ?? 0) + v",
         [1, 4, 8, 13],
+    ),
+    *(
+        (
+            ".emit(n: f(x, id, prev(n)))\nfn f(a, b, was):\n if a is null or a == 2: return null\n (was ?? 0) + a",
+            "to skip the event, return `was`",
+            f".emit(n: f(if x != 2 then x else null, id, prev(n))).where(n > 0).emit(x: n)\nfn f(a, b, was):{body}",
+            values,
+        )
+        for body, values in [
+            ("\n if a is null or a == 2: return was\n (was ?? 0) + a", [1, 1, 4, 8, 13]),
+            ("\n if a is null or b is null: return null\n (was ?? 0) + a", [1, 4, 8, 13]),
+            ("\n if a == null: return\n (was ?? 0) + a", [1, 4, 8, 13]),
+            ("\n if not is_null(a): return (was ?? 0) + a\n return null", [1, 4, 8, 13]),
+            (" if a != null and b is not null then (was ?? 0) + a else null", [1, 4, 8, 13]),
+        ]
     ),
 ]
 CORRECT = [
