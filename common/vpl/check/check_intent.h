@@ -10,12 +10,16 @@ struct insertion { /* The place of missing text. */
 };
 
 bool intent_is_one_line(const struct front *front, uint32_t from, uint32_t to);
+/* Returns the insertion at `offset`. Its position is `near` if that is on the same line. */
+struct insertion intent_insertion(const struct front *front, uint32_t offset, struct position near);
 /* Returns the end of the first line of `args`, which must not be empty. `call` is the position of their call. */
 struct insertion intent_new_argument(const struct front *front, const struct arg_list *args, struct position call);
 const char *intent_inserted(struct front *front, struct insertion where, const char *text); /* See front_corrected(). */
 /* Calls report_keeping() for a further argument, such as "idle: null", of the operator or source `name`. */
 void intent_keep_argument(struct front *front, struct insertion where, const char *name, const char *argument);
 const char *intent_duration(struct front *front, int64_t ms); /* Returns a literal such as "90m". */
+/* Returns `ms`, or the longest `keep` within the window's limit on results if that is shorter. */
+int64_t intent_limit_keep(const struct program_window *window, int64_t ms);
 
 /* True if `step` of `stream` receives the messages of the .from in `source` directly. */
 bool intent_reads_source(const struct stream_decl *stream, const struct step *step, const struct stream_decl *source);

@@ -5,6 +5,7 @@
 #include "common/catalog/topic_syntax.h"
 
 #define WORK_MAX 400000u /* Operators and expressions visited, for the whole program. */
+#define STREAM_WORK_MIN 4000u /* The work that each stream gets in each pass, beyond that limit. */
 #define DEPTH_MAX 64u /* Streams and items on one path. */
 #define CALL_DEPTH_MAX 4u /* Nested function calls whose fields are followed. */
 #define EXPANSION_BYTES_MAX 400u /* Limits the text that replaces a field in a hint. */
@@ -12,6 +13,11 @@
 bool upstream_charge(struct checker *c, uint32_t depth)
 {
     return depth < DEPTH_MAX && c->upstream_work < WORK_MAX && ++c->upstream_work < WORK_MAX;
+}
+
+void upstream_begin_stream(struct checker *c)
+{
+    if (c->upstream_work > WORK_MAX - STREAM_WORK_MIN) c->upstream_work = WORK_MAX - STREAM_WORK_MIN;
 }
 
 bool upstream_step(const struct checker *c, struct place at, uint32_t index, struct place *out)
@@ -188,6 +194,7 @@ void check_topic_keys_vary(struct checker *c)
 {
     for (uint32_t s = 0; s < c->ast->streams.count && c->front->errors == 0; s++) {
         const struct stream_decl *stream = c->ast->streams.items[s];
+        upstream_begin_stream(c);
         for (uint32_t i = 0; i < stream->ops.count; i++) {
             const struct op *op = &stream->ops.items[i];
             bool is_key = op_is(op, OP_ID_PARTITION_BY) || (op_is(op, OP_ID_ON) && stream->join.keys_count == 1);
@@ -463,6 +470,7 @@ void check_alarm_inputs(struct checker *c, const struct stream_state *state)
 {
     const struct alarm_decl *alarm = &state->alarm->alarm;
     if (alarm->when == NULL || c->front->errors > 0) return;
+    upstream_begin_stream(c);
     struct place at = place_before(state->stream, state->alarm);
     struct expr *exprs[] = {alarm->when, alarm->clear, alarm->raise_delay, alarm->clear_delay},
                 *condition = alarm->when;

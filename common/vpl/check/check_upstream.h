@@ -16,6 +16,8 @@ static inline struct place place_before(const struct stream_decl *stream, const 
 /* Counts one visited operator or expression. Returns false at the limits that bound the compile time and the stack. The
  * search then finds nothing. */
 bool upstream_charge(struct checker *c, uint32_t depth);
+/* Ensures a minimum of work for the searches of the next stream, even if earlier ones have reached the limit. */
+void upstream_begin_stream(struct checker *c);
 /* Gets the output of the stream that step `index` of at.stream reads. Returns false for a table or an event type. */
 bool upstream_step(const struct checker *c, struct place at, uint32_t index, struct place *out);
 /* Returns the condition of a filter, or NULL for another operator. */
