@@ -1,8 +1,42 @@
 /* Checks that a compiled program states how its time passes: the progress of event time (E131), the window of a join
  * (E134), and the time of replayed records (W035). */
+#include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/vpl/check/check_intent.h"
 #include "common/vpl/program/program_time.h"
+
+/* ---- Origins ---- */
+
+struct origins { /* The sources that reach a join or a sequence. */
+    const struct stream_decl *source;
+    bool has_messages; /* A side has plain messages, and not results. */
+    bool has_several;
+    bool is_seen[2][LIMIT_VPL_STREAMS_MAX];
+};
+
+static void add_origin(struct origins *found, const struct stream_decl *source, bool is_result)
+{
+    found->has_messages |= !is_result;
+    found->has_several |= found->source != NULL && found->source != source;
+    found->source = source;
+}
+
+/* `is_result` is true if an aggregate lies between the inputs of the stream and the join. */
+static void find_origins(const struct ast *ast, const struct stream_decl *stream, bool is_result, struct origins *found)
+{
+    for (uint32_t i = 0; i < stream->steps.count; i++) {
+        const struct step *step = stream->steps.items[i];
+        for (uint32_t s = 0; step->stream == PROGRAM_NONE && s < ast->streams.count; s++)
+            if (intent_reads_source(stream, step, ast->streams.items[s]))
+                add_origin(found, ast->streams.items[s], is_result);
+        if (step->is_table || step->stream == PROGRAM_NONE || found->is_seen[is_result][step->stream]) continue;
+        found->is_seen[is_result][step->stream] = true;
+        const struct stream_decl *input = ast->streams.items[step->stream];
+        bool has_aggregate = false;
+        for (uint32_t k = 0; k < input->ops.count; k++) has_aggregate |= op_is(&input->ops.items[k], OP_ID_AGGREGATE);
+        find_origins(ast, input, is_result || has_aggregate, found);
+    }
+}
 
 /* ---- Event time ---- */
 
@@ -46,11 +80,29 @@ static void report_progress(struct front *front, const struct stream_decl *sourc
                       : front_format(front, "%s, or use `0s` for a single clock", live),
            "`time:` needs %s%s%s", needs_idle ? "`idle`, because results would wait for the next event" : "",
            needs_idle && needs_lateness ? ", and " : "",
-           needs_lateness ? "`allowed_lateness`, because a window would drop the readings of a slower clock" : "");
+           needs_lateness ? "`allowed_lateness`, because the readings of a slower clock would be dropped" : "");
     intent_keep_argument(front, end, "from",
                          !needs_lateness ? "idle: null"
                          : needs_idle    ? "allowed_lateness: 0s, idle: null"
                                          : "allowed_lateness: 0s");
+}
+
+/* The sources of a program share one watermark, for which the longest `idle` counts. */
+static void check_idle_mix(struct front *front, const struct ast *ast, int64_t idle_ms)
+{
+    for (uint32_t s = 0; idle_ms > 0 && s < ast->streams.count; s++) {
+        const struct stream_decl *stream = ast->streams.items[s];
+        const struct arg *idle = stream->time == NULL ? NULL : check_find_arg(&stream->args, "idle");
+        if (idle == NULL || stream->from.idle_ms > 0 || stream->from.is_table_only) continue;
+        const char *duration = intent_duration(front, idle_ms);
+        report(front, E131, idle->value->at,
+               front_format(front, "%s, or use `idle: null` on all sources, or move this source to another file",
+                            front_corrected(front, idle->value->from, idle->value->to, duration)),
+               "`idle: null` has no effect, because the `idle: %s` of another source applies to the whole file",
+               duration);
+        report_keeping(front, idle->value->from, idle->value->to, duration,
+                       front_format(front, "replace `idle: null` with `idle: %s`", duration));
+    }
 }
 
 /* With event time, only events move the watermark unless a source sets `idle:`. If no operator waits for a time, the
@@ -58,6 +110,7 @@ static void report_progress(struct front *front, const struct stream_decl *sourc
 static void check_progress(struct front *front, const struct ast *ast, struct program *program)
 {
     const struct stream_decl *source = NULL;
+    int64_t idle_ms = 0;
     bool has_idle = false, has_lateness = false, needs_idle = false, needs_lateness = false;
     for (uint32_t s = 0; s < ast->streams.count; s++) {
         const struct stream_decl *stream = ast->streams.items[s];
@@ -65,6 +118,14 @@ static void check_progress(struct front *front, const struct ast *ast, struct pr
         source = source == NULL ? stream : source;
         has_idle |= check_find_arg(&stream->args, "idle") != NULL;
         has_lateness |= states_lateness(stream);
+        idle_ms = clock_later(idle_ms, stream->from.idle_ms);
+    }
+    check_idle_mix(front, ast, idle_ms);
+    for (uint32_t s = 0; source != NULL && !has_lateness && !needs_lateness && s < ast->streams.count; s++) {
+        const struct stream_decl *stream = ast->streams.items[s];
+        struct origins origins = {0};
+        if (stream->source == SOURCE_JOIN || stream->matches.count > 0) find_origins(ast, stream, false, &origins);
+        needs_lateness = origins.has_several;
     }
     for (uint32_t s = 0; source != NULL && s < program->streams_count; s++)
         for (uint32_t i = 0; i < program->streams[s].operators_count; i++) {
@@ -78,41 +139,12 @@ static void check_progress(struct front *front, const struct ast *ast, struct pr
 
 /* ---- Joins ---- */
 
-struct origins { /* The sources that reach a join. */
-    const struct stream_decl *source;
-    bool is_unrelated; /* A side has plain messages, or there are several sources. */
-    bool is_seen[2][LIMIT_VPL_STREAMS_MAX];
-};
-
-static void add_origin(struct origins *found, const struct stream_decl *source, bool is_result)
-{
-    found->is_unrelated |= !is_result || (found->source != NULL && found->source != source);
-    found->source = source;
-}
-
-/* `is_result` is true if an aggregate lies between the inputs of the stream and the join. */
-static void find_origins(const struct ast *ast, const struct stream_decl *stream, bool is_result, struct origins *found)
-{
-    for (uint32_t i = 0; i < stream->steps.count; i++) {
-        const struct step *step = stream->steps.items[i];
-        for (uint32_t s = 0; step->stream == PROGRAM_NONE && s < ast->streams.count; s++)
-            if (intent_reads_source(stream, step, ast->streams.items[s]))
-                add_origin(found, ast->streams.items[s], is_result);
-        if (step->is_table || step->stream == PROGRAM_NONE || found->is_seen[is_result][step->stream]) continue;
-        found->is_seen[is_result][step->stream] = true;
-        const struct stream_decl *input = ast->streams.items[step->stream];
-        bool has_aggregate = false;
-        for (uint32_t k = 0; k < input->ops.count; k++) has_aggregate |= op_is(&input->ops.items[k], OP_ID_AGGREGATE);
-        find_origins(ast, input, is_result || has_aggregate, found);
-    }
-}
-
 /* Aggregates of one source are triggered by the same messages, so the default pairs them. */
 static void check_join_window(struct front *front, const struct ast *ast, const struct stream_decl *stream)
 {
     struct origins origins = {0};
     find_origins(ast, stream, false, &origins);
-    if (!origins.is_unrelated) return;
+    if (!origins.has_messages && !origins.has_several) return;
     for (uint32_t i = 0; i < stream->ops.count; i++) {
         if (!op_is(&stream->ops.items[i], OP_ID_WINDOW)) continue;
         const struct expr *count = stream->ops.items[i].args.items[0].value;
@@ -121,7 +153,7 @@ static void check_join_window(struct front *front, const struct ast *ast, const 
         report_keeping(front, count->from, count->to, "1m", "use `.window(1m)` for the join");
         return;
     }
-    struct insertion end = {stream->source_to, stream->source_at};
+    struct insertion end = intent_insertion(front, stream->source_to, stream->source_at);
     const struct op *on = stream->ops.count > 0 && op_is(stream->ops.items, OP_ID_ON) ? stream->ops.items : NULL;
     if (on != NULL && intent_is_one_line(front, end.offset, on->to)) end.offset = on->to;
     report(front, E134, end.at,
