@@ -2,7 +2,7 @@
 #include "common/base/clock.h"
 #include "common/vpl/check/check_intent.h"
 
-#define EXAMPLE_ZONE "\"Europe/Berlin\""
+#define EXAMPLE_ZONE "Europe/Berlin"
 
 struct zone_search { /* The context of an expression. */
     struct checker *c;
@@ -55,14 +55,22 @@ static bool is_reported(const struct front *front, uint32_t offset)
 static void check_call(const struct zone_search *search, const struct expr *call)
 {
     struct front *front = search->c->front;
-    struct insertion end = {call->operands.items[call->operands.count - 1]->to, call->at};
-    if (!needs_zone(search, call) || is_reported(front, end.offset)) return;
-    const char *zone =
-        search->zone != NULL ? front_format(front, ", \"%.*s\"", TEXT_ARGS(search->zone->name)) : ", " EXAMPLE_ZONE;
+    uint32_t offset = call->operands.items[call->operands.count - 1]->to; /* It is 0 in a topic template. */
+    if (!needs_zone(search, call) || (offset > 0 && is_reported(front, offset))) return;
+    struct insertion end = offset > 0 ? intent_insertion(front, offset, call->at) : (struct insertion){0, call->at};
+    const char *zone = search->zone != NULL ? front_format(front, "%.*s", TEXT_ARGS(search->zone->name)) : EXAMPLE_ZONE;
+    const char *name = front_format(front, "%.*s", TEXT_ARGS(call->name));
+    const char *fix = offset > 0 ? intent_inserted(front, end, front_format(front, ", \"%s\"", zone))
+                                 : front_format(front, "add `\\\"%s\\\"` as the last argument in the topic,", zone);
     report(front, E135, end.at,
-           front_format(front, "%s with your zone, or use \"UTC\"", intent_inserted(front, end, zone)),
-           "`%.*s` needs a time zone, because it would mean UTC", TEXT_ARGS(call->name));
-    intent_keep_argument(front, end, front_format(front, "%.*s", TEXT_ARGS(call->name)), "\"UTC\"");
+           front_format(front,
+                        "%s with your zone, or use \"UTC\", which is right for a local time string without an offset",
+                        fix),
+           "`%s` needs a time zone, because it would mean UTC", name);
+    if (offset > 0)
+        intent_keep_argument(front, end, name, "\"UTC\"");
+    else
+        report_keeping(front, 0, 0, NULL, front_format(front, "add `\\\"UTC\\\"` to `%s` in the topic", name));
 }
 
 /* The caller cannot tell how a function uses a time, so none counts as a key. */
@@ -118,6 +126,9 @@ void check_local_times(struct checker *c, const struct stream_state *state, cons
                                      .is_tested = upstream_filter(op) != NULL || arg->value == op->alarm.when};
         expr_visit(arg->value, visit_time, &search);
     }
+    struct zone_search in_topic = {c, place_before(state->stream, op), .zone = state->attributes.attributes.zone};
+    for (uint32_t i = 0; c->front->errors == 0 && i < op->sink.pieces.count; i++)
+        expr_visit(op->sink.pieces.items[i].expr, visit_time, &in_topic);
 }
 
 void check_local_time_in_function(struct checker *c, struct fn_decl *function, struct expr *call)
@@ -137,10 +148,10 @@ void check_source_zones(struct checker *c, const struct stream_decl *stream)
     const struct arg *at = stream->source == SOURCE_TIMER ? check_find_arg(&stream->args, "at") : NULL;
     /* All zones but a few agree on the minutes of an hour. */
     if (at == NULL || stream->timer.zone != NULL || CLOCK_HOUR_MS % stream->timer.length_ms == 0) return;
-    struct insertion end = {at->value->to, at->name.at};
-    report(
-        front, E135, end.at,
-        front_format(front, "%s with your zone, or use \"UTC\"", intent_inserted(front, end, ", zone: " EXAMPLE_ZONE)),
-        "`at` needs a time zone, because it would mean UTC");
+    struct insertion end = intent_insertion(front, at->value->to, at->name.at);
+    report(front, E135, end.at,
+           front_format(front, "%s with your zone, or use \"UTC\"",
+                        intent_inserted(front, end, ", zone: \"" EXAMPLE_ZONE "\"")),
+           "`at` needs a time zone, because it would mean UTC");
     intent_keep_argument(front, end, "timer", "zone: \"UTC\"");
 }
