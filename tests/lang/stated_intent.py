@@ -4,7 +4,7 @@
     tests/lang/stated_intent.py path/to/perun
 
 Each wrong rule must be refused with one code, and must compile once its suggested lines are applied. Each right rule
-must compile as it is.
+must compile as it is. Each line that is suggested for a target with a calendar must notice a line that never starts.
 """
 import json
 import re
@@ -49,10 +49,35 @@ OPEN = '.to(mq, topic: "valve")'
 BERLIN = ONE + '.window(1d, zone: "Europe/Berlin")'
 DAYS = ONE + ".window(1d).aggregate(n: count(), good: count(ok), day: weekday(window_start()))"
 PLAN = '\nstream Plan = P.from(mq, topic: "plan/+")'
+SHIFT = 'n: count(), h: hour(window_start(), "UTC")'
+LOW = ".alarm(when: n < 10 and h >= 6 and h < 22)"
+LIVE = source("oven", ", time: ts, idle: 1m")
+TIMED_OTHER = '\nstream B = Q.from(mq, topic: "other", time: ts)'
+# The number of paths doubles with each level, which uses up the work that the compiler allows for its searches.
+DIAMONDS = (
+    'stream D0 = D.from(mq, topic: "d")\n'
+    + "".join(
+        f"stream L{i} = D{i}.where(t > {i})\nstream M{i} = D{i}.where(h > {i})\nstream D{i + 1} = merge(L{i}, M{i})\n"
+        for i in range(20)
+    )
+    + "stream Deep = D20.alarm(when: t > 80)\n"
+)
 
+CALENDARS = [
+    ONE + f".window(1h).aggregate({SHIFT}, kw: time_avg(kw))" + LOW,
+    ONE + f".window(1h, keep: 2h).aggregate({SHIFT})" + LOW,
+    ONE + f".window(1h, keep: 10m).aggregate({SHIFT})" + LOW,
+    ONE + f".window(\n1h,\nkeep: 2h,\n).aggregate({SHIFT})" + LOW,
+    ONE + f".partition_by(id).window(1h).aggregate({SHIFT}, site: last(site))\nstream T = S.partition_by(site)" + LOW,
+    ONE + f".window(1h).aggregate({SHIFT}).changed(n, h)" + LOW,
+    ONE + f".window(1h).aggregate({SHIFT}).alarm(when: if h >= 6 and h < 22 then n < 10 else false)",
+    ONE + f".window(1h).aggregate({SHIFT}).alarm(when: if h < 6 or h >= 22 then false else n < 10)",
+    ONE + '.window(1h).aggregate(n: count()).alarm(when: n < 10 and hour(timestamp, "UTC") in (7..=22))',
+]
 REFUSED = {
     "E115": [
         ALL + HOT,
+        DIAMONDS + ALL + HOT,
         ALL + ".alarm(absent: 5m)",
         ALL + ".emit(d: t - prev(t))",
         ALL + ".where(latest(door) == 1)",
@@ -91,6 +116,7 @@ REFUSED = {
         source("ovens.*", connector="undeclared") + HOT,
         'connector all = mqtt(host: "h", topic: "ovens/+")\nstream S = R.from(all)' + HOT,
     ],
+    "E118": [DIAMONDS + ALL + ".partition_by(topic(0))" + HOT],
     "E128": [
         DAYS + ".alarm(when: n < 40 and day <= 5)",
         DAYS + ".alarm(when: day <= 5 and 40 > n)",
@@ -127,6 +153,11 @@ REFUSED = {
         source("oven", ", time: ts", "log") + ".delay(1m)",
         'stream S = R.from(\n    mq,\n    topic: "oven",  # A comment.\n    time: ts,\n).delay(1m)',
         'stream S = R.from(mq, topic: "oven",\n    time: ts).delay(1m)',
+        TIMED + TIMED_OTHER + "\nstream J = join(S, B).on(id).window(5m)",
+        TIMED + TIMED_OTHER + "\nstream T = S as a -> B where id == a.id .within(5m)",
+        TIMED + TIMED_OTHER + "\nstream M = merge(R, Q)\nstream T = M as a -> M where id == a.id .within(5m)",
+        LIVE + '\nstream B = Q.from(mq, topic: "other", time: ts, idle: null)',
+        'stream B = Q.from(mq, topic: "other", time: ts,\n    idle: NEVER)\n' + LIVE + ".delay(1m)",
     ],
     "E132": [
         ONE + ".window(1h).aggregate(kwh: integral(kw) / 3600)",
@@ -151,6 +182,8 @@ REFUSED = {
     "E134": [
         ONE + OTHER + "\nstream J = join(S, B).on(id)",
         ONE + OTHER + "\nstream J = join(R, Q).on(id)",
+        ONE + OTHER + "\nstream J = join(S,\n    B)\n    .on(id)",
+        ONE + OTHER + "\nfor i in 0..2:\n    stream J{i} = join(S,\n        B).on(id)",
         ONE + OTHER + "\nstream J = join(S, B?)\n    .on(id)\n    .emit(t: S.t)",
         ONE + OTHER + "\nstream J = join(S, B).emit(t: S.t).on(id)",
         ONE + "\nstream A = S.where(k == 1)\nstream B = S.where(k == 2)\nstream J = join(A, B).on(id)",
@@ -163,6 +196,10 @@ REFUSED = {
         ONE + ".where(hour(event_time()) >= 22)",
         ONE + ".where(22 <= hour((ts)))",
         ONE + ".emit(h: hour(now()))",
+        ONE + ".where(hour(\n    now()\n) >= 22)",
+        ONE + ".where(hour(now()\n    + 1h) >= 22)",
+        ONE + '.to(mq, topic: "out/${is_night(ts)}")',
+        'stream S = timer(1d, at:\n    "06:00")',
         ONE + ".where(is_quiet(ts)).emit(night: is_night(ts))",
         ONE + ".partition_by(hour(ts) < 6).aggregate(n: count())",
         ONE + ".lookup(Plan, hour: hour(ts))" + PLAN,
@@ -177,7 +214,24 @@ REFUSED = {
         'stream S = timer(1d, at: "00:30", zone: "Europe/Berlin").where(weekday(now()) == 1)',
     ],
 }
+HINTS = [  # The rule, and the parts of the hint of its only error.
+    (DAILY + OPEN, ["ON that must not come late, write", "expires: 10m)`; for an OFF", "expires: null)`"]),
+    (DAILY + '.to(mq, topic: "valve", retain: true)', ["expires: 10m)`; for an OFF", "expires: null)`"]),
+    (DAILY + '.to(mq, topic: "valve", qos: 2)', ["use `qos: 1` and `expires: 10m`; for an OFF", "expires: null)`"]),
+    (ONE + ".window(15m).aggregate(e: integral(kw))", ["choose", "every 5 minutes, write", "keep: 10m)", "keep: 30d)"]),
+    (ONE + ".where(hour(timestamp(Time)) >= 22)", ['"UTC", which is right for a local time string without an offset']),
+    (BERLIN + '.aggregate(s: window_start()).to(mq, topic: "out/${date(s)}")', [r"`\"Europe/Berlin\"`"]),
+    (ONE + '.to(mq, topic: "out/${hour(now())}")', [r"`\"Europe/Berlin\"`"]),
+]
 RIGHT = [
+    BERLIN + r""".aggregate(s: window_start()).to(mq, topic: "out/${date(s, \"Europe/Berlin\")}")""",
+    ONE + '.to(mq, topic: "out/${date(now())}")',
+    ONE + f".window(1h, keep: 1d).aggregate({SHIFT}, kw: time_avg(kw))" + LOW,
+    DAYS + ".alarm(when: if day <= 5 then n > 400 else false)",
+    DAYS + ".alarm(when: day <= 5 and (if n > 0 then good / n else 1) < 0.9)",
+    TIMED + TIMED_OTHER + "\nstream T = merge(S, B).where(t > 0)",
+    TIMED + TIMED_OTHER + "\nstream T = S as a -> S where id == a.id .within(1m)",
+    LIVE + '\nstream B = Q.from(mq, topic: "other", time: ts, idle: 5m)',
     ONE + HOT,
     source("ovens", connector="log") + HOT,
     source("ovens.a", connector="bus") + HOT,
@@ -247,22 +301,56 @@ def errors_of(perun, rule, head=HEAD):
     return [found for found in json.loads(done.stdout)["diagnostics"] if found["severity"] == "error"]
 
 
+def corrections(rule, error):
+    """Returns the rules that result from each line that the error suggests."""
+    lines = rule.split("\n")
+    at = error["line"] - 1
+    suggested = re.findall(r"write `([^`]*)`", error["hint"]) or ["no corrected line"]
+    return ["\n".join([*lines[:at], re.match(" *", lines[at])[0] + line, *lines[at + 1 :]]) for line in suggested]
+
+
 def check_refusal(perun, code, rule):
     errors = errors_of(perun, rule)
     if [error["code"] for error in errors] != [code]:
         return [f"expected one {code}, got {errors}"]
-    failures = []
-    for corrected in re.findall(r"write `([^`]*)`", errors[0]["hint"]) or ["no corrected line"]:
-        lines = (HEAD + rule).split("\n")
-        at = errors[0]["line"] - 1
-        lines[at] = re.match(" *", lines[at])[0] + corrected
-        failures += [f"`{corrected}` fails: {error}" for error in errors_of(perun, "\n".join(lines), head="")]
-    return failures
+    return [error for fixed in corrections(HEAD + rule, errors[0]) for error in errors_of(perun, fixed, head="")]
+
+
+def check_hint(perun, rule, parts):
+    hints = [error["hint"] for error in errors_of(perun, rule)]
+    return [f"{hints} lacks {part}" for part in parts if len(hints) != 1 or part not in hints[0]]
+
+
+def check_calendar(perun, rule, edits_left=2):
+    """The line works from 06:00 to 22:00 on the first day only, so the alarm is due at 07:00 on the second."""
+    if errors := errors_of(perun, rule, head=""):
+        if edits_left == 0:
+            return errors
+        return [
+            found for fixed in corrections(rule, errors[0]) for found in check_calendar(perun, fixed, edits_left - 1)
+        ]
+    events = (
+        "".join(f'@{m}m >oven {{"id":1,"site":1,"kw":2}}\n' for m in range(6 * 60, 22 * 60, 5)) + "@32h >other {}\n"
+    )
+    with tempfile.NamedTemporaryFile("w", suffix=".vpl") as file, tempfile.NamedTemporaryFile(
+        "w", suffix=".evt"
+    ) as inputs:
+        print(rule, file=file, flush=True)
+        print(events, file=inputs, flush=True)
+        done = subprocess.run(
+            [perun, "simulate", file.name, inputs.name, "--end", "drop"], capture_output=True, timeout=TIMEOUT_S
+        )
+    raised = [
+        out["timestamp"] for out in map(json.loads, done.stdout.splitlines()) if out.get("transition") == "raised"
+    ]
+    return [] if raised == ["1970-01-02T07:00:00.000Z"] else [f"{rule.removeprefix(HEAD)} raises at {raised}"]
 
 
 def main():
     perun = sys.argv[1]
     results = [(rule, check_refusal(perun, code, rule)) for code, rules in REFUSED.items() for rule in rules]
+    results += [(rule, check_hint(perun, rule, parts)) for rule, parts in HINTS]
+    results += [(rule, check_calendar(perun, HEAD + rule)) for rule in CALENDARS]
     results += [(rule, errors_of(perun, rule)) for rule in RIGHT]
     failed = [(rule, failures) for rule, failures in results if failures]
     for rule, failures in failed:
