@@ -7,9 +7,11 @@ Each history has gaps, ties, quoted numbers, nulls and mistyped values. It runs 
 events out of order. Both runs are repeated with a restart from a snapshot after every event.
 
 A second model covers conditions and durations that read rows or the clock, and devices that are late. Two metamorphic
-checks insert messages without readings, and delay the messages of one device.
+checks insert messages without readings, and delay the messages of one device. A third model keeps the last value of
+each flag, and checks that an unknown condition never clears an alarm that those values justify.
 """
 import argparse
+import ast
 import dataclasses
 import datetime
 import functools
@@ -64,92 +66,96 @@ def both(a, b):
 
 @dataclasses.dataclass(eq=False)
 class Condition:
-    """A tree of `and` and `or` whose negations are in its leaves. `fields` has each field as often as it is read."""
+    """A tree of `and` and `or` whose negations are in its leaves. `text` has the text of all leaves."""
 
-    fields: list[str]
+    text: str
     test: Optional[Callable] = None
     is_or: bool = False
     operands: tuple["Condition", ...] = ()
 
     def __call__(self, *inputs: object) -> Optional[bool]:
-        return self.test(*inputs) if self.test else self.combine([operand(*inputs) for operand in self.operands])
-
-    def combine(self, truths: list[Optional[bool]]) -> Optional[bool]:
-        return functools.reduce(either if self.is_or else both, truths)
+        if self.test:
+            return self.test(*inputs)
+        return functools.reduce(either if self.is_or else both, [operand(*inputs) for operand in self.operands])
 
     def negated(self) -> "Condition":
         if self.test:
-            return Condition(self.fields, lambda *inputs: negate(self(*inputs)))
+            return Condition(self.text, lambda *inputs: negate(self(*inputs)))
         return chain(not self.is_or, *(operand.negated() for operand in self.operands))
 
-    def alternatives(self) -> Iterator["Condition"]:
-        """Yields the operands of each `or`."""
-        for operand in self.operands:
-            yield from [operand] * self.is_or
-            yield from operand.alternatives()
+    def alternatives(self) -> tuple["Condition", ...]:
+        return self.operands if self.is_or else ()
 
+    def fields(self) -> list[str]:
+        return re.findall(r"\b[tu]\b", self.text)
 
-def leaf(text: str, test: Callable) -> Condition:
-    return Condition(sorted(re.findall(r"\b[tu]\b", text)), test)
+    def combines_fields(self) -> bool:
+        return len(self.fields()) > 1 and bool(re.search(r"\b(if|and|or|above|one_of|neither)\b", self.text))
+
+    def handles_null(self) -> bool:
+        return "null" in self.text or "??" in self.text
 
 
 def chain(is_or: bool, *operands: Condition) -> Condition:
     flat = [inner for o in operands for inner in (o.operands if o.operands and o.is_or == is_or else [o])]
-    return Condition(sorted(field for o in flat for field in o.fields), None, is_or, tuple(flat))
+    return Condition((" or " if is_or else " and ").join(o.text for o in flat), None, is_or, tuple(flat))
 
 
 class Causes:
-    """The operands of one condition that were true for one key, and have not been false since."""
+    """The operands of one `or` that were true for one key, and have not been false since."""
 
-    def __init__(self, condition: Condition, optional_fields: Optional[list[list[str]]] = None) -> None:
-        self.condition, self.causes = condition, set()
-        self.optional = {o for o in condition.alternatives() if optional_fields is None or o.fields in optional_fields}
+    def __init__(self, operands: tuple[Condition, ...], when_fields: Optional[set[str]] = None) -> None:
+        self.operands, self.causes = operands, set()
+        self.required = {o for o in operands if o.combines_fields()}
+        if when_fields is not None:
+            self.required |= {o for o in operands if not o.fields() or not when_fields.issuperset(o.fields())}
 
-    def judge(self, node: Condition, inputs: tuple) -> Optional[bool]:
-        if node.test:
-            return node(*inputs)
-        truths = {operand: self.judge(operand, inputs) for operand in node.operands}
-        if self.causes & truths.keys():
-            truths |= {o: False for o in truths if truths[o] is None and o in self.optional - self.causes}
-        self.causes |= {o for o in truths if truths[o]} & self.optional
-        self.causes -= {o for o in truths if truths[o] is False}
-        return node.combine(list(truths.values()))
-
-    def test(self, *inputs: object) -> Optional[bool]:
-        truth = (
-            self.judge(self.condition, inputs) if self.causes or self.condition(*inputs) else self.condition(*inputs)
-        )
+    def apply(self, truth: Optional[bool], inputs: tuple, may_end: bool = True) -> Optional[bool]:
+        """Returns the result of the condition, given its plain result `truth`."""
         if truth is False:
-            self.causes.clear()
-        return truth
+            self.causes = set()
+        if not (truth or self.causes):
+            return truth
+        truths = {o: o(*inputs) for o in self.operands}
+        ended = {o for o in truths if truths[o] is False and not o.handles_null()}
+        causes = self.causes - ended | {o for o in truths if truths[o]}
+        if not causes and (truth or not may_end or any(truths[o] is None for o in self.required)):
+            return truth
+        self.causes = causes
+        return truth if causes else False
 
 
 class Tests:
     """Evaluates the conditions and the held parts of a rule for one key. `stays` is the negation of `clear`."""
 
     def __init__(self, rule: "Rule") -> None:
-        parts = {text: part for text, part in rule.parts.items() if isinstance(part, Condition)}
-        of_when = [rule.when, *(part for text, part in parts.items() if text not in rule.clear_parts)]
-        fields = [o.fields for condition in of_when for o in condition.alternatives() if o.fields]
-        self.rule, self.when = rule, Causes(rule.when)
-        self.stays = rule.clear and Causes(chain(False, rule.clear, leaf("true", lambda *_: True)).negated(), fields)
-        self.parts = {
-            text: Causes(part.negated(), fields) if text in rule.clear_parts else Causes(part)
-            for text, part in parts.items()
-        }
+        def parts_of(condition: Condition) -> dict[str, Condition]:
+            parts = {o.text: rule.parts.get(o.text) for o in condition.alternatives()}
+            return {text: part for text, part in parts.items() if isinstance(part, Condition)}
+
+        self.rule, self.when, self.stays = rule, Causes(rule.when.alternatives()), Causes(())
+        self.parts = {text: Causes(part.alternatives()) for text, part in parts_of(rule.when).items()}
+        operands = [o for causes in (self.when, *self.parts.values()) for o in causes.operands]
+        if rule.clear and operands and not any(o.combines_fields() or o.handles_null() for o in operands):
+            fields = {field for o in operands for field in o.fields()}
+            stays = chain(False, rule.clear, Condition("true", lambda *_: True)).negated()
+            self.stays = Causes(stays.alternatives(), fields)
+            for text, part in parts_of(stays).items():
+                if text in rule.clear_parts:
+                    self.parts[text] = Causes(part.negated().alternatives(), fields)
 
     def read_part(self, text: str, event: dict) -> object:
-        value = self.parts[text].test(event) if text in self.parts else self.rule.parts[text](event)
-        return negate(value) if text in self.parts and text in self.rule.clear_parts else value
+        value = self.rule.parts[text](event)
+        if text in self.parts and text in self.rule.clear_parts:
+            return negate(self.parts[text].apply(negate(value), (event,)))
+        return self.parts[text].apply(value, (event,)) if text in self.parts else value
 
     def leaves(self, is_active: bool, *inputs: object) -> Optional[bool]:
         """True if the condition holds that leads out of the key's state."""
-        when = stays = self.when.test(*inputs)
-        if self.stays and (is_active or when or when is None and self.stays.causes):
-            stays = self.stays.test(*inputs)
-        elif self.stays:
-            self.stays.causes.clear()
-        return when if not is_active else False if when else negate(stays)
+        when = self.when.apply(self.rule.when(*inputs), inputs)
+        stays = negate(self.rule.clear(*inputs)) if self.rule.clear and is_active and not when else when
+        stays = self.stays.apply(stays, inputs, may_end=not self.when.causes)
+        return negate(stays) if is_active else when
 
 
 def simple_condition(rng):
@@ -171,7 +177,7 @@ def simple_condition(rng):
 def condition(rng, depth=0):
     if depth == 2 or rng.random() < 0.4 + 0.2 * depth:
         text, test = simple_condition(rng)
-        return text, leaf(text, test)
+        return text, Condition(text, test)
     (x, f), (y, g), (z, h) = (condition(rng, depth + 1) for _ in range(3))
     choice = f"if {x} then ({y}) else ({z})"
     return rng.choice(
@@ -183,13 +189,13 @@ def condition(rng, depth=0):
             (f"not (({x}) and ({y}))", chain(False, f, g).negated()),
             (f"one_of({x}, {y})", chain(True, f, g)),
             (f"neither({x}, {y})", chain(True, f, g).negated()),
-            (choice, leaf(choice, lambda e: None if f(e) is None else g(e) if f(e) else h(e))),
+            (choice, Condition(choice, lambda e: None if f(e) is None else g(e) if f(e) else h(e))),
         ]
     )
 
 
 def threshold(field: str, symbol: str, limit: int) -> Condition:
-    return leaf(field, lambda e: compare(COMPARISONS[symbol], e.get(field), limit))
+    return Condition(field, lambda e: compare(COMPARISONS[symbol], e.get(field), limit))
 
 
 # ---- Rules ----
@@ -255,8 +261,7 @@ class Machine:
         self.state, self.entered = state, now
 
     def on_condition(self, now, event):
-        if self.state == "normal":
-            self.tests = Tests(self.rule)
+        self.tests = self.tests or Tests(self.rule)
         is_active = self.state in ("active", "clearing")
         test = self.tests.leaves(is_active, event)
         resting, leaving = ("active", "clearing") if is_active else ("normal", "pending")
@@ -375,17 +380,21 @@ def above(a, b):
 def row_condition(rng, parts):
     """Returns VPL text and a function of the held parts, the rows and the time. Adds the parts that it holds."""
     text, test = condition(rng, depth=1)
-    part = leaf(text, lambda held, row, now: held.get(text))
-    is_on = leaf("Row.on", lambda held, row, now: row.get("on"))
+    part = Condition(text, lambda held, row, now: held.get(text))
+    is_on = Condition("Row.on", lambda held, row, now: row.get("on"))
 
     def over(name: str, limit: Callable) -> Condition:
-        return leaf(name, lambda held, row, now: above(held.get(name), limit(row, now)))
+        return Condition(name, lambda held, row, now: above(held.get(name), limit(row, now)))
 
     highs = [over(field, lambda row, now: row.get("max")) for field in "tu"]
     options = [
         (f"({text}) and Row.on", [text], chain(False, part, is_on)),
         (f"Row.on or ({text})", [text], chain(True, is_on, part)),
-        (f"({text}) and is_shift()", [text], chain(False, part, leaf("", lambda held, row, now: now // 60 % 6 < 3))),
+        (
+            f"({text}) and is_shift()",
+            [text],
+            chain(False, part, Condition("", lambda held, row, now: now // 60 % 6 < 3)),
+        ),
         ("t > Row.max", "t", highs[0]),
         ("t > Row.max or u > Row.max", "tu", chain(True, *highs)),
         ("neither(t > Row.max, u > Row.max)", "tu", chain(True, *highs).negated()),
@@ -457,8 +466,6 @@ class Key:
         for i, delay in enumerate((self.rule.raise_s, self.rule.clear_s)):
             if isinstance(delay, int) or self.row.get("wait") is not None:
                 self.delays[i] = delay if isinstance(delay, int) else self.row["wait"] * 20
-        if not (self.rule.parts or self.is_active or self.start is not None):
-            self.tests = Tests(self.rule)
         leaves = self.tests.leaves(self.is_active, *((values, self.row, self.clock) if self.rule.parts else [values]))
         if leaves is not None:
             self.start = None if not leaves else self.clock if self.start is None else self.start
@@ -624,6 +631,61 @@ def check_rows(perun, folder, seed):
         yield from differences(f"seed {seed}, {name} with other messages", rules, neutral, actual)
 
 
+# ---- The last value of each flag ----
+FLAGS, FLAG_KEYS, FLAG_EVENTS = "abcd", 150, 8
+EXACT_SHAPES = ["a or b or c", "not (not a and not b) or (c or d)", "a or b or c, clear: not a and not b and not c"]
+OTHER_SHAPES = [
+    "a and (b or c)",
+    "latest(a) and (b or c)",
+    "(a and b) or c",
+    "(a and b) or c or d",
+    "(a or b) and (c or d)",
+    "a or b or c, clear: not a and not b",
+    "a or b or c, clear: not a and not b and d",
+    "(a and b) or c or d, clear: not c and not d",
+]
+
+
+def flag_truth(node: ast.expr, event: dict, last: dict) -> Optional[bool]:
+    """These conditions are also Python expressions. The only call is latest()."""
+    if isinstance(node, ast.BoolOp):
+        truths = [flag_truth(operand, event, last) for operand in node.values]
+        return functools.reduce(either if isinstance(node.op, ast.Or) else both, truths)
+    if isinstance(node, ast.UnaryOp):
+        return negate(flag_truth(node.operand, event, last))
+    return flag_truth(node.args[0], last, last) if isinstance(node, ast.Call) else event.get(node.id)
+
+
+def flag_fault(shape: str, events: list[dict], outputs: list[tuple]) -> Optional[str]:
+    """An alarm may clear while `when` holds for the last values only if the event itself says so."""
+    when, _, clear = shape.partition(", clear: ")
+    when, clear = (ast.parse(text, mode="eval").body for text in (when, clear or f"not ({when})"))
+    transitions, last, is_active = {n: transition for _, transition, _, n, _ in outputs}, {}, False
+    for i, event in enumerate(events):
+        last |= event
+        holds, transition = bool(flag_truth(when, last, last)), transitions.get(event["n"])
+        is_active = is_active if transition is None else transition == "raised"
+        is_false_clear = transition == "cleared" and holds and not flag_truth(clear, event, last)
+        if is_false_clear or (shape in EXACT_SHAPES and is_active != holds):
+            return f"alarm(when: {shape}) is {'active' if is_active else 'normal'} after {events[: i + 1]}"
+    return None
+
+
+def check_flags(perun: str, folder: pathlib.Path, seed: int) -> Iterator[Optional[str]]:
+    rng, histories, shapes = random.Random(seed), {}, EXACT_SHAPES + OTHER_SHAPES
+    for key in (f"k{i}" for i in range(FLAG_KEYS)):
+        flags = rng.sample(FLAGS, rng.randint(1, len(FLAGS)))
+        histories[key] = [
+            {flag: rng.random() < 0.45 for flag in flags if rng.random() < 0.5} | {"id": key, "n": n, "ts": START_S + n}
+            for n in range(FLAG_EVENTS)
+        ]
+    events = [history[n] for n in range(FLAG_EVENTS) for history in histories.values()]
+    rules = [Rule("condition", f"when: {shape}, labels: {{first: n}}") for shape in shapes]
+    for shape, found in zip(shapes, simulate(perun, folder, rules, events, False, [])):
+        faults = (flag_fault(shape, history, found.get(key, [])) for key, history in histories.items())
+        yield next((f"seed {seed}, {fault}" for fault in faults if fault), None)
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("perun")
@@ -634,7 +696,8 @@ def main():
         folder = pathlib.Path(name)
         (folder / "assets.csv").write_text("\n".join(["id", *EXPECTED, ""]))
         seeds = range(options.seed, options.seed + options.count)
-        results = [r for seed in seeds for run in (check, check_rows) for r in run(options.perun, folder, seed)]
+        checks = (check, check_rows, check_flags)
+        results = [r for seed in seeds for run in checks for r in run(options.perun, folder, seed)]
     failures = [result for result in results if result is not None]
     for failure in failures[:3]:
         print(failure)

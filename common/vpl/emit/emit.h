@@ -160,9 +160,10 @@ void emit_tables(struct emitter *e); /* Completes the tables after all streams h
 /* Emits the conditions and durations of an alarm, and sets the members of *out that describe their held parts. */
 void emit_alarm_tests(struct emitter *e, const struct alarm_decl *decl, struct program_code *when,
                       struct program_alarm *out);
-/* Sets the causes in *out and in the held parts. `test_reads` receives the fields that are read outside those parts. */
+/* Sets the causes in *out and in the held parts, which start with those of `when`. `test_reads` receives the fields
+ * that are read outside those parts. */
 void emit_alarm_causes(struct emitter *e, const struct alarm_decl *decl, struct program_held *held,
-                       struct path_set *test_reads, struct program_alarm *out);
+                       uint32_t when_parts_count, struct path_set *test_reads, struct program_alarm *out);
 /* Sets the members of *out that explain the alarm. Call it after emit_alarm_tests(). */
 void emit_alarm_terms(struct emitter *e, const struct op *op, struct program_alarm *out);
 

@@ -1,7 +1,8 @@
-/* Emits the causes of an alarm, which are the operands of each `or` in its conditions. See struct program_causes.
+/* Emits the causes of an alarm, which are the operands of a condition that is an `or`. See struct program_causes.
  *
- * Negations move down to the leaves, so `not (a and b)` is an `or` too. A call of a function that consists of one
- * expression is replaced by that expression. A held part has a tree of its own, because it is evaluated separately. */
+ * Negations move down to the operands, so `not (a and b)` is an `or` too. A call of a function that consists of one
+ * expression is replaced by that expression. A held part has a list of its own, because it is evaluated separately.
+ * An `or` inside an `and` has no causes, because its operands can be true while the key is normal and has no cell. */
 #include "common/vpl/emit/emit.h"
 #include "common/vpl/emit/lineage.h"
 
@@ -14,36 +15,116 @@ struct operand {
     const struct inlined_call *call; /* The call whose function contains `expr`, or NULL. */
     bool is_negated;
 };
-struct node {
-    struct operand operand;
-    struct program_cause cause;
-    uint64_t fields; /* A hash of the event's fields that it reads, or 0 if it reads none. */
-};
-struct tree {
-    const struct expr *part; /* The held part that the tree describes, or NULL. */
-    LIST_OF(struct node) nodes; /* In pre-order. */
+struct operands {
+    LIST_OF(struct operand) list;
 };
 struct builder {
     struct emitter *e;
     struct program_held *held;
+    uint32_t parts_from; /* Equal parts are held once, and the causes of `clear` must not change a part of `when`. */
     struct path_set *event_reads; /* Receives the reads of the held parts. */
     LIST_OF(uint64_t) fields; /* Becomes program_alarm.cause_fields. */
-    uint32_t when_count; /* The number of `fields` that belong to `when`. */
-    uint32_t when_parts_count;
-    bool is_clear;
+    LIST_OF(uint64_t) when_fields; /* The hash of each field in the operands of `when`. */
+    bool is_clear, has_special_operand; /* Such an operand is required or lasting. */
     int64_t inlined_left;
 };
 
-/* ---- Operands ---- */
-static bool is_held(const struct tree *tree, const struct expr *expr)
+/* ---- What an operand reads ---- */
+struct scan {
+    struct builder *b;
+    const struct inlined_call *call;
+    bool is_in_function;
+    uint64_t hash; /* Of all fields that it reads. */
+    uint32_t inputs_count;
+    bool has_other_field; /* `when` does not read one of the fields. */
+    bool has_logic, needs_no_field;
+};
+
+static void add_field(struct scan *scan, const struct expr *name, const struct expr *access)
 {
-    return expr->held > 0 && expr != tree->part;
+    uint64_t hash = lineage_name(name->name);
+    for (uint32_t i = 0; access != NULL && i < access->suffixes.count; i++) {
+        const struct suffix *at = &access->suffixes.items[i];
+        hash = lineage_mix(hash, at->from != NULL ? at->from->id : lineage_name(at->name.text));
+    }
+    bool is_known = false;
+    for (uint32_t i = 0; i < scan->b->when_fields.count; i++) is_known |= scan->b->when_fields.items[i] == hash;
+    if (!is_known && !scan->b->is_clear) PUSH(scan->b->e->front, &scan->b->when_fields, hash);
+    scan->has_other_field |= !is_known;
+    scan->hash += hash;
+    scan->inputs_count++;
+}
+
+static bool handles_null(const struct expr *expr)
+{
+    static const enum builtin builtins[] = {BUILTIN_TYPE_OF,  BUILTIN_IS_NULL,   BUILTIN_IS_BOOL,  BUILTIN_IS_INT,
+                                            BUILTIN_IS_FLOAT, BUILTIN_IS_STRING, BUILTIN_IS_ARRAY, BUILTIN_IS_MAP,
+                                            BUILTIN_COALESCE, BUILTIN_IF_NULL,   BUILTIN_CONCAT,   BUILTIN_FORMAT};
+    if (expr->kind == EXPR_CHAIN) return expr->links.items[0].opcode == OP_COALESCE;
+    if (expr->kind != EXPR_CALL) return expr->kind == EXPR_IS_NULL || expr_is_null_literal(expr);
+    for (size_t i = 0; i < ARRAY_COUNT(builtins); i++)
+        if (expr->builtin == builtins[i]) return true;
+    return expr->builtin == BUILTIN_GET && expr->operands.count == 3;
+}
+
+static bool scan_expr(void *self, struct expr *expr);
+
+static void scan_block(struct scan *scan, const struct block *block)
+{
+    for (uint32_t i = 0; i < block->count; i++) {
+        const struct stmt *stmt = block->items[i];
+        scan->has_logic |= stmt->branches.count > 0;
+        scan->needs_no_field |= stmt->kind == STMT_FOR;
+        expr_visit(stmt->expr, scan_expr, scan);
+        scan_block(scan, &stmt->block);
+        for (uint32_t j = 0; j < stmt->branches.count; j++) {
+            expr_visit(stmt->branches.items[j].condition, scan_expr, scan);
+            scan_block(scan, &stmt->branches.items[j].block);
+        }
+    }
+}
+
+static bool scan_expr(void *self, struct expr *expr)
+{
+    struct scan *scan = self, outer = *scan;
+    const struct expr *name = expr->kind == EXPR_ACCESS ? expr->operands.items[0] : expr;
+    bool reads_message = expr->kind == EXPR_CALL && builtin_has(expr->builtin, FN_EVENT | FN_METADATA);
+    if (scan->is_in_function && --scan->b->inlined_left < 0) return false;
+    scan->inputs_count += reads_message;
+    scan->needs_no_field |= reads_message || handles_null(expr);
+    scan->has_logic |=
+        expr->kind == EXPR_IF ||
+        (expr->kind == EXPR_CHAIN && (expr->links.items[0].opcode == OP_AND || expr->links.items[0].opcode == OP_OR));
+    if (name->kind == EXPR_NAME && !is_looked_up(name) && name->resolved != RESOLVED_GLOBAL &&
+        name->resolved != RESOLVED_LOCAL) {
+        add_field(scan, name, name == expr ? NULL : expr);
+        return false;
+    }
+    if (outer.call != NULL && inlined_argument(outer.call, expr) != NULL) {
+        scan->call = outer.call->outer;
+        expr_visit(inlined_argument(outer.call, expr), scan_expr, scan);
+    } else if (expr->kind == EXPR_CALL && expr->builtin == BUILTIN_COUNT && !expr->is_given) {
+        scan->b->inlined_left -= EXPRESSIONS_PER_CALL;
+        scan->call = NULL;
+        scan->is_in_function = true;
+        if (scan->b->inlined_left >= 0) scan_block(scan, &scan->b->e->ast->functions.items[expr->index]->block);
+    }
+    scan->call = outer.call;
+    scan->is_in_function = outer.is_in_function;
+    return true;
+}
+
+/* ---- Operands ---- */
+/* `part` is the held part whose operands are being listed, or NULL. */
+static bool is_held(const struct expr *expr, const struct expr *part)
+{
+    return expr->held > 0 && expr != part;
 }
 
 /* Looks through negations, calls and parameters. */
-static struct operand resolve(struct builder *b, const struct tree *tree, struct operand at)
+static struct operand resolve(struct builder *b, const struct expr *part, struct operand at)
 {
-    while (!is_held(tree, at.expr) && b->inlined_left >= 0) {
+    while (!is_held(at.expr, part) && b->inlined_left >= 0) {
         struct expr *expr = at.expr;
         bool is_call = expr->kind == EXPR_CALL && expr->builtin == BUILTIN_COUNT && !expr->is_given;
         struct expr *body = is_call ? fn_only_expression(b->e->ast->functions.items[expr->index]) : NULL;
@@ -63,123 +144,73 @@ static struct operand resolve(struct builder *b, const struct tree *tree, struct
     return at;
 }
 
-/* `opcode` is OP_OR or OP_AND. A negation turns one into the other. */
-static bool is_chain_of(const struct tree *tree, struct operand at, enum opcode opcode)
+static void add_operands(struct builder *b, const struct expr *part, struct operand at, struct operands *out)
 {
-    if (at.is_negated) opcode = opcode == OP_OR ? OP_AND : OP_OR;
-    return at.expr->kind == EXPR_CHAIN && at.expr->links.items[0].opcode == opcode && !is_held(tree, at.expr);
-}
-
-struct field_search {
-    struct builder *b;
-    const struct inlined_call *call;
-    bool is_inlined;
-    uint64_t hash;
-};
-
-static bool hash_fields(void *self, struct expr *expr)
-{
-    struct field_search *search = self;
-    const struct inlined_call *call = search->call;
-    if (search->is_inlined && --search->b->inlined_left < 0) return false;
-    if (call != NULL && inlined_argument(call, expr) != NULL) {
-        search->call = call->outer;
-        expr_visit(inlined_argument(call, expr), hash_fields, search);
-        search->call = call;
-    } else if (expr->kind == EXPR_NAME && !is_looked_up(expr) && expr->resolved != RESOLVED_GLOBAL) {
-        search->hash += lineage_name(expr->name);
-    } else if (expr->kind == EXPR_CALL && expr->builtin == BUILTIN_COUNT && !expr->is_given) {
-        if (search->b->e->ast->functions.items[expr->index]->reads != NULL) search->hash += lineage_name(expr->name);
-    } else if (expr->kind == EXPR_ACCESS && !is_looked_up(expr->operands.items[0])) {
-        for (const struct suffix *at = expr->suffixes.items; at < expr->suffixes.items + expr->suffixes.count; at++)
-            search->hash += at->from != NULL ? at->from->id : lineage_name(at->name.text);
+    at = resolve(b, part, at);
+    if (at.expr->kind != EXPR_CHAIN || at.expr->links.items[0].opcode != (at.is_negated ? OP_AND : OP_OR) ||
+        is_held(at.expr, part)) {
+        PUSH(b->e->front, &out->list, at);
+        return;
     }
-    return true;
+    for (uint32_t i = 0; i < at.expr->operands.count && b->inlined_left >= 0; i++)
+        add_operands(b, part, (struct operand){at.expr->operands.items[i], at.call, at.is_negated}, out);
 }
 
-/* ---- Trees ---- */
-static struct program_causes emit_tree(struct builder *b, struct operand root, const struct expr *part);
-static void add_node(struct builder *b, struct tree *tree, struct operand at);
-
-/* Adds the operands of a chain, and those of the chains of the same kind in it. */
-static void add_operands(struct builder *b, struct tree *tree, struct operand chain, enum opcode opcode)
+/* An operand such as `a and b` is required, because its fields can become true in events for which it is unknown. In
+ * `clear`, so is one that does not read only fields of `when`. */
+static struct program_cause emit_cause(struct builder *b, struct operand at)
 {
-    for (uint32_t i = 0; i < chain.expr->operands.count && b->inlined_left >= 0; i++) {
-        struct operand at = {chain.expr->operands.items[i], chain.call, chain.is_negated};
-        at = resolve(b, tree, at);
-        if (is_chain_of(tree, at, opcode))
-            add_operands(b, tree, at, opcode);
-        else
-            add_node(b, tree, at);
-    }
+    struct scan scan = {b, at.call, .is_in_function = at.call != NULL};
+    expr_visit(at.expr, scan_expr, &scan);
+    PUSH(b->e->front, &b->fields, scan.hash);
+    b->e->inlined = at.call;
+    struct program_cause cause = {.code = emit_truth_code(b->e, at.expr),
+                                  .is_negated = at.is_negated,
+                                  .is_required = (scan.has_logic && scan.inputs_count > 1) ||
+                                                 (b->is_clear && (scan.has_other_field || scan.inputs_count == 0)),
+                                  .is_lasting = scan.needs_no_field && scan.inputs_count > 0,
+                                  .bit = 1u << (b->fields.count - 1)};
+    b->e->inlined = NULL;
+    b->has_special_operand |= cause.is_required || cause.is_lasting;
+    return cause;
 }
 
-static void add_held_part(struct builder *b, struct operand at)
+static struct program_causes emit_causes(struct builder *b, struct operand root, const struct expr *part)
 {
-    struct program_held *part = &b->held[at.expr->held - 1];
-    struct path_set *reads = b->e->reads;
-    /* Equal parts are held once, and the causes of `clear` must not change a part of `when`. */
-    if (!b->is_clear && at.expr->held > b->when_parts_count) b->when_parts_count = at.expr->held;
-    if (part->is_retested || part->causes.bits != 0 || (b->is_clear && at.expr->held <= b->when_parts_count)) return;
-    b->e->reads = b->event_reads;
-    part->causes = emit_tree(b, at, at.expr);
-    b->e->reads = reads;
-}
-
-static void add_node(struct builder *b, struct tree *tree, struct operand at)
-{
-    uint32_t index = tree->nodes.count;
-    bool is_or = is_chain_of(tree, at, OP_OR), has_or = is_or;
-    struct field_search search = {b, at.call, .is_inlined = at.call != NULL};
-    expr_visit(at.expr, hash_fields, &search);
-    PUSH(b->e->front, &tree->nodes, ((struct node){at, {.is_or = is_or, .is_negated = at.is_negated}, search.hash}));
-    if (is_or || is_chain_of(tree, at, OP_AND)) add_operands(b, tree, at, is_or ? OP_OR : OP_AND);
-    for (uint32_t i = index; i < tree->nodes.count; i++) has_or |= tree->nodes.items[i].cause.is_or;
-    if (!has_or) tree->nodes.count = index + 1; /* An `and` without an `or` in it is a leaf. */
-    tree->nodes.items[index].cause.size = tree->nodes.count - index;
-    if (is_held(tree, at.expr)) add_held_part(b, at);
-}
-
-/* Returns 0 if the operand must always be known. In `clear`, only the fields of a cause of `when` are optional. */
-static uint32_t add_bit(struct builder *b, uint64_t fields)
-{
-    bool is_optional = !b->is_clear;
-    for (uint32_t i = 0; i < b->when_count; i++) is_optional |= fields != 0 && fields == b->fields.items[i];
-    if (!is_optional || b->fields.count == PROGRAM_ALARM_CAUSES_MAX) return 0;
-    PUSH(b->e->front, &b->fields, fields);
-    return 1u << (b->fields.count - 1);
-}
-
-static struct program_causes emit_tree(struct builder *b, struct operand root, const struct expr *part)
-{
-    struct tree tree = {.part = part};
+    struct operands operands = {0};
     struct program_causes out = {.is_negated = root.is_negated};
-    add_node(b, &tree, resolve(b, &tree, root));
-    if (tree.nodes.count == 1 || b->inlined_left < 0) return out;
-    struct program_cause *causes = arena_alloc(&b->e->front->arena, tree.nodes.count * sizeof *causes);
-    for (struct node *node = tree.nodes.items; node < tree.nodes.items + tree.nodes.count; node++) {
-        for (struct node *at = node + 1; node->cause.is_or && at < node + node->cause.size; at += at->cause.size)
-            node->cause.operand_bits |= at->cause.bit = add_bit(b, at->fields);
-        out.bits |= node->cause.operand_bits;
-        b->e->inlined = node->operand.call;
-        if (node->cause.size == 1) node->cause.code = emit_truth_code(b->e, node->operand.expr);
-        b->e->inlined = NULL;
-        causes[node - tree.nodes.items] = node->cause;
+    struct path_set *reads = b->e->reads;
+    add_operands(b, part, root, &operands);
+    uint32_t count = operands.list.count;
+    b->e->reads = b->event_reads;
+    for (const struct operand *at = operands.list.items; at < operands.list.items + count; at++)
+        if (is_held(at->expr, part) && at->expr->held > b->parts_from) {
+            struct program_held *held = &b->held[at->expr->held - 1];
+            if (!held->is_retested && held->causes.bits == 0) held->causes = emit_causes(b, *at, at->expr);
+        }
+    b->e->reads = reads;
+    if (count < 2 || b->fields.count + count > PROGRAM_ALARM_CAUSES_MAX) return out;
+    struct program_cause causes[PROGRAM_ALARM_CAUSES_MAX];
+    for (uint32_t i = 0; i < count && b->inlined_left >= 0; i++) {
+        causes[i] = emit_cause(b, operands.list.items[i]);
+        out.bits |= causes[i].bit;
     }
-    out.root = emit_copy(b->e, causes, tree.nodes.count, sizeof *causes);
+    if (b->inlined_left < 0) return (struct program_causes){0};
+    out.operands = emit_copy(b->e, causes, out.count = count, sizeof *causes);
     return out;
 }
 
 void emit_alarm_causes(struct emitter *e, const struct alarm_decl *decl, struct program_held *held,
-                       struct path_set *test_reads, struct program_alarm *out)
+                       uint32_t when_parts_count, struct path_set *test_reads, struct program_alarm *out)
 {
     struct builder b = {.e = e, .held = held, .event_reads = e->reads, .inlined_left = INLINED_EXPRESSIONS_MAX};
     e->reads = test_reads;
-    if (decl->when != NULL) out->when_causes = emit_tree(&b, (struct operand){.expr = decl->when}, NULL);
-    b.when_count = b.fields.count;
+    if (decl->when != NULL) out->when_causes = emit_causes(&b, (struct operand){.expr = decl->when}, NULL);
+    b.parts_from = when_parts_count;
     b.is_clear = true;
-    if (decl->clear != NULL && b.when_count > 0)
-        out->clear_causes = emit_tree(&b, (struct operand){decl->clear, .is_negated = true}, NULL);
+    /* The causes of `clear` may end only if those of `when` show that none of its operands is true. */
+    if (decl->clear != NULL && b.fields.count > 0 && !b.has_special_operand)
+        out->clear_causes = emit_causes(&b, (struct operand){decl->clear, .is_negated = true}, NULL);
     e->reads = b.event_reads;
     out->cause_fields = emit_copy(e, b.fields.items, b.fields.count, sizeof *out->cause_fields);
     out->causes_count = b.fields.count;
