@@ -344,6 +344,7 @@ TEST(the_causes_of_an_alarm_follow_their_fields_through_an_edit)
         {"A.alarm(when: v > <<4|6>> or x).emit(transition)", "A5 | A5", "transition:cleared", KEPT},
         {"A.alarm(when: <<|y or >>x or v > 4).emit(transition)", "A5 | A3", "transition:cleared", KEPT},
         {"A.alarm(when: <<v > 4 or w < 20|x or w < 20>>).emit(transition)", "A5 | A3", "", KEPT},
+        {"A.alarm(when: [0, 1][v] > 0<<| or v == 7>>).emit(v)", "A1 | A7 A3 A0", "v:0", KEPT},
     };
     CHECK_INT(count_failures(edits, ARRAY_COUNT(edits)), 0);
 }
