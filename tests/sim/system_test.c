@@ -584,7 +584,7 @@ struct clock_model {
     bool has_inputs; /* The pipeline also has inputs, and counts them in windows of 20 s. */
     int64_t offset_ms;
     int64_t held_ms; /* The program clock is never before this time. */
-    int64_t next_ms[TIMERS], left_ms[TIMERS];
+    int64_t next_ms[TIMERS], left_ms[TIMERS], done_ms[TIMERS];
     bool has_fired[TIMERS];
     struct bytes_buffer ticks;
 };
@@ -604,6 +604,8 @@ static void model_run(struct clock_model *m)
         for (uint32_t i = 1; i < TIMERS; i++) first = m->next_ms[i] < m->next_ms[first] ? i : first;
         if (m->next_ms[first] > wall_of(m)) return;
         bytes_buffer_append(&m->ticks, &(struct system_tick){first + 1, m->next_ms[first]}, sizeof(struct system_tick));
+        for (uint32_t i = 0; i < TIMERS && m->next_ms[first] < m->left_ms[first]; i++)
+            if (i != first && schedule[i].period_ms <= schedule[first].period_ms) m->done_ms[i] = 0;
         m->next_ms[first] += schedule[first].period_ms;
         m->has_fired[first] = true;
     }
@@ -620,7 +622,7 @@ static void step_clocks(struct clock_model *m, int64_t to_ms)
 {
     model_run(m);
     sim_trace(m->cluster->sim, "test", "clock step from %" PRId64 " to %" PRId64, wall_of(m), to_ms);
-    int64_t window_ms = clock_later(wall_of(m), m->held_ms) / 20000 * 20000;
+    int64_t from_ms = clock_later(wall_of(m), m->held_ms), window_ms = from_ms / 20000 * 20000;
     set_clocks(m, to_ms);
     if (m->has_inputs && to_ms < window_ms && window_ms <= to_ms + 10000) to_ms = window_ms;
     m->held_ms = to_ms;
@@ -628,10 +630,11 @@ static void step_clocks(struct clock_model *m, int64_t to_ms)
         int64_t period_ms = schedule[i].period_ms, last_ms = m->next_ms[i] - period_ms;
         int64_t after_ms = time_after(i, to_ms), wait_ms = period_ms < 900000 ? period_ms : 900000;
         if (to_ms >= m->next_ms[i]) {
-            m->next_ms[i] = after_ms - period_ms == m->left_ms[i] ? after_ms : after_ms - period_ms;
+            bool is_return = after_ms - period_ms == m->done_ms[i] && m->done_ms[i] - from_ms > wait_ms;
+            m->next_ms[i] = is_return ? after_ms : after_ms - period_ms;
             m->has_fired[i] = true;
         } else if (to_ms < last_ms && (!m->has_fired[i] || last_ms - to_ms > wait_ms)) {
-            if (m->has_fired[i]) m->left_ms[i] = last_ms;
+            if (m->has_fired[i]) m->left_ms[i] = m->done_ms[i] = last_ms;
             m->next_ms[i] = after_ms;
             m->has_fired[i] = false;
         }

@@ -472,6 +472,22 @@ static struct flow merge_inputs(struct builder *b)
     flow.scope = lineage_merge(&b->lineage, scopes.items, scopes.count);
     return flow;
 }
+/* A timer without a zone follows UTC, so an edit that states this zone keeps the timer. */
+static void identify_timer(struct builder *b, struct flow *flow)
+{
+    const struct stream_decl *stream = b->stream;
+    bool is_utc = stream->timer.zone != NULL && text_is(stream->timer.zone->name, "UTC");
+    uint64_t without_zone = flow->inputs;
+    for (const struct arg *arg = stream->args.items; arg < stream->args.items + stream->args.count; arg++) {
+        uint64_t value = lineage_of(&b->lineage, &flow->scope, arg->value);
+        flow->inputs = lineage_mix(flow->inputs, value);
+        if (!text_is(arg->name.text, "zone")) without_zone = lineage_mix(without_zone, value);
+    }
+    struct state_identity *timer =
+        add_identity(b, flow, "timer", stream->source_at, flow->inputs, (struct lineage_fields){0});
+    timer->is_rebuilt = true;
+    if (is_utc) timer->equivalent_id = lineage_mix(lineage_name(stream->name.text), without_zone);
+}
 static struct flow identify_source(struct builder *b)
 {
     const struct stream_decl *stream = b->stream;
@@ -480,9 +496,7 @@ static struct flow identify_source(struct builder *b)
         flow.scope.time = hash_time(b, stream);
         flow.inputs = lineage_mix(flow.inputs, lineage_name(stream->from.topic));
     } else if (stream->source == SOURCE_TIMER) {
-        for (uint32_t i = 0; i < stream->args.count; i++)
-            flow.inputs = lineage_mix(flow.inputs, lineage_of(&b->lineage, &flow.scope, stream->args.items[i].value));
-        add_identity(b, &flow, "timer", stream->source_at, flow.inputs, (struct lineage_fields){0})->is_rebuilt = true;
+        identify_timer(b, &flow);
     } else if (stream->source == SOURCE_JOIN) {
         identify_join(b, &flow);
     } else if (stream->matches.count > 0) {

@@ -36,6 +36,7 @@ struct state_identity { /* Describes the state of one operator. */
     const struct state_member *members; /* Sorted by key, without duplicates. */
     uint32_t members_count;
     /* The remaining fields are not serialized. */
+    uint64_t equivalent_id; /* The id of another spelling whose state this operator also continues, or 0. */
     bool is_loaded_table;
     uint32_t index; /* Index in the manifest. */
     uint32_t stream_index; /* Index in program.streams. For a table, this is the stream of a reader. */

@@ -600,6 +600,36 @@ TEST(a_missed_time_enters_the_window_of_that_time)
     EXPECT("W@5500{\"n\":1} ", WAIT, 5500);
 }
 
+TEST(a_clock_that_returns_repeats_only_the_time_that_ends_a_repeated_command)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, "stream On = timer(1d, at: \"01:00\", zone: \"UTC\").emit()\n"
+                   "stream Off = timer(1d, at: \"02:00\", zone: \"UTC\").emit()");
+    EXPECT("", WAIT, 86400);
+    EXPECT("On@90000{} Off@93600{} ", WAIT, 95000);
+    EXPECT("", STEP, 95000, 0, 100);
+    EXPECT("", STEP, 110, 0, 95010);
+    EXPECT("", STEP, 95020, 0, 100);
+    EXPECT("", RESTART, 95030);
+    EXPECT("On@3600{} Off@7200{} On@90000{} Off@93600{} ", WAIT, 95030);
+    EXPECT("", STEP, 95040, 0, 3590);
+    EXPECT("On@3600{} ", WAIT, 3600);
+    EXPECT("Off@93600{} ", STEP, 3610, 0, 95060);
+}
+
+TEST(a_time_that_fired_under_a_wrong_clock_fires_again_after_a_small_step_over_it)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, "stream On = timer(1d, at: \"06:00\", zone: \"UTC\").emit()");
+    EXPECT("", WAIT, 10000);
+    EXPECT("On@21600{} ", STEP, 10000, 0, 24400);
+    EXPECT("", STEP, 24410, 0, 10010);
+    EXPECT("On@21600{} ", STEP, 21599, 0, 21602);
+    EXPECT("", STEP, 21610, 0, 100);
+    EXPECT("", RESTART, 21700);
+    EXPECT("", WAIT, 21700);
+}
+
 TEST(downtime_fires_only_the_last_of_more_than_1000_periods)
 {
     OWNED(twins) t = {0};
