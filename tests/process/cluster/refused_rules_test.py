@@ -136,6 +136,8 @@ def test_the_printed_text_keeps_the_results_and_the_state(tmp_path, broker):
         fixes = wait_fixes(site, RULES)
         for name, (_, parts) in RULES.items():
             assert all(part in fixes[name] for part in parts), fixes[name]
+        report = perun(tmp_path, "check", "site/schedule.vpl", "--server", site.url, code=1)
+        assert "E133" in report
         send((0, 2), (30, 5))
         client.wait_for({"out/key": [[2], [3]], "out/other": [[1], [1]]})
 

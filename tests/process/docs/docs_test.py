@@ -171,7 +171,10 @@ TESTED_BY = {
         ],
         "tests/process/docs/grow_test.py",
     ),
-    "docs/operations/upgrade.md": {"Upgrade with Compose": "tests/e2e-compose/driver.py"},
+    "docs/operations/upgrade.md": {
+        "Check the rules first": "tests/process/cluster/refused_rules_test.py",
+        "Upgrade with Compose": "tests/e2e-compose/driver.py",
+    },
     "docs/operations/security.md": {
         "The key of the service": "tests/package/package_test.py",
         **dict.fromkeys(["TLS and mTLS", "Connector secrets"], THIS_FILE),

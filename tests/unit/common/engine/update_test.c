@@ -379,7 +379,7 @@ TEST(changed_timeouts_apply_from_the_original_start)
         {"A as a -> A where v == 0 .partition_by(k)<<|.within(9s)>>.emit(v: a.v)", "A3 @4 A4 | @10 A0", "v:4", KEPT},
         {JOIN ".window(<<5s|9s>>).emit(v: A.v)", "A3 @4 | @9 B1 @10 B2", "v:3", KEPT},
         {JOIN ".window(<<9s|2s>>).emit(v: A.v)", "A3 @4 | B1", "", KEPT},
-        {"timer(10s<<|, zone: \"UTC\">>).emit(n: (prev(n) ?? 0) + 1)", "@1 @10 | @35", "@35 n:2 @35 n:3", KEPT},
+        {"timer(10s<<|, zone: \"UTC\">>).emit(n: (prev(n) ?? 0) + 1)", "@1 @10 | @35", "@35 n:2 n:3", KEPT},
         {"timer(<<10s|4s>>).emit(n: (prev(n) ?? 0) + 1)", "@1 @10 | @11 @12", "@12 n:2", KEPT},
     };
     CHECK_INT(count_failures(edits, ARRAY_COUNT(edits)), 0);

@@ -233,6 +233,15 @@ TEST(snapshot_counts_only_if_it_is_undamaged_and_has_all_undelivered_outputs)
     runner_free(standby);
 }
 
+TEST(a_step_of_0_6_0_to_just_before_1970_is_read_as_a_step_to_zero)
+{
+    OWNED(bytes_buffer) bytes = {0};
+    struct input_record record = {.kind = INPUT_CLOCK_STEP, .position.offset = 5000, .number = (uint64_t)-899};
+    input_record_write(&bytes, &record);
+    struct bytes rest = bytes_buffer_view(&bytes);
+    CHECK(input_record_read(&rest, &record) == INPUT_FOUND && record.number == 0);
+}
+
 TEST(truncated_and_oversized_records_are_detected)
 {
     OWNED(bytes_buffer) bytes = {0};
