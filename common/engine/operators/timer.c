@@ -122,7 +122,8 @@ static bool reaches(const struct pipeline *p, uint32_t from, uint32_t to)
 {
     bool *is_reached = mem_zalloc_array(p->program->streams_count, sizeof *is_reached);
     is_reached[from] = true;
-    for (const uint32_t *s = p->scheduler.stream_order; s < p->scheduler.stream_order + p->program->streams_count; s++) {
+    for (const uint32_t *s = p->scheduler.stream_order; s < p->scheduler.stream_order + p->program->streams_count;
+         s++) {
         const struct program_stream *stream = &p->program->streams[*s];
         for (uint32_t i = 0; i < stream->inputs_count && !program_is_table_input(stream, i); i++)
             is_reached[*s] |= stream->inputs[i].kind == PROGRAM_INPUT_STREAM && is_reached[stream->inputs[i].stream];

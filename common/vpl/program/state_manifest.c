@@ -161,7 +161,7 @@ static uint32_t find_unpaired(const struct comparison *c, const struct state_ide
     for (uint32_t next = (uint32_t)(uintptr_t)map_get(&c->streams, old->stream); next > 0; next = c->next[next - 1]) {
         uint32_t i = next - 1;
         const struct state_identity *new = c->after->operators[i];
-        if (c->is_paired[i] || (likeness <= LIKE_ID && new->id != old->id && new->equivalent_id != old->id)) continue;
+        if (c->is_paired[i] || (likeness <= LIKE_ID && new->id != old->id &&new->equivalent_id != old->id)) continue;
         if (likeness == LIKE_EVENTS && (new->events_id != old->events_id || !text_equal(new->name, old->name)))
             continue;
         if (likeness != LIKE_CALLS || shares_call(old, new)) return i;

@@ -310,10 +310,13 @@ def test_missed_times_fire_in_order_beside_inputs_and_a_faster_timer(tmp_path):
 def test_a_step_ages_only_the_outputs_of_missed_times(tmp_path):
     trigger = tmp_path / "clock"
     six_s = int(time.time()) // 86400 * 86400 + 6 * 3600
-    rule = ECHO % "" + """stream Count = In.window(1h).aggregate(n: count()).to(mq, topic: "out/n", expires: 1m)
+    rule = (
+        ECHO % ""
+        + """stream Count = In.window(1h).aggregate(n: count()).to(mq, topic: "out/n", expires: 1m)
         stream Hourly = timer(1h).delay(6s)
         stream Stale = Hourly.to(mq, topic: "out/stale", expires: 1m)
         stream Always = Hourly.emit(at: to_int(event_time())).to(mq, topic: "out/always")"""
+    )
     with running_schedule(trigger, rule, six_s - 600, workers=1) as (_, worker, device):
         device.send(1)
         step_clock(worker, trigger, six_s + 3000)
