@@ -28,7 +28,7 @@ BACKLOG_REFUSAL = "backlog would overwrite the corrected rows"
 RULE = (
     re.search(r"^```vpl\n(.*?)^```$", GUIDE, re.M | re.S)[1]
     .replace("1h", "500ms")
-    .replace("time: ts", f"time: ts, max_ahead: {AHEAD_MS}ms")
+    .replace("allowed_lateness: 1m, idle: 5m", f"allowed_lateness: 0s, idle: null, max_ahead: {AHEAD_MS}ms")
     + 'stream Points = Hourly.emit(meter, kwh).to(influx, format: "influx", tags: [meter], time: event_time())\n'
 )
 WINDOW_MS = 500

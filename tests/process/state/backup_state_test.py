@@ -316,7 +316,7 @@ stream Plain = Long.to(mq, topic: "plain", payload: kw)"""
         publisher.loop_start()
 
         def results(name, kw):
-            return [e for e in web.events() if e["rule"] == name and e["kw"] == kw]
+            return [e for e in web.events() if e["rule"] == name and e.get("kw") == kw]
 
         def report(kw):
             def has_results():

@@ -231,7 +231,7 @@ MIXED_PAYLOADS = {  # The events of type E in each payload.
     ],
     b'{"a":1,"\\u0061":"x","o":{"a":1},"o":{"b":[2]}}': [{"a": "x", "o": {"b": [2]}}],
     b'[{"a":1,"o":{"b":2}},{"b":3}]': [{"a": 1, "o": {"b": 2}}, {"b": 3}],
-    b'{"type":"E","data":{"a":4}}': [{"a": 4}],
+    b'{"type":"E","data":{"a":4}}': [{"a": 4, "data": {"a": 4}}],
     b'{"type":"other","data":{"a":5}}': [{"data": {"a": 5}}],
     b'{"event_type": "Other", "a":6}': [],
     b'{"a":"\xff"}': [],
