@@ -348,7 +348,8 @@ stream Plain = Long.to(mq, topic: "plain", payload: kw)"""
         report(3)
         publisher.loop_stop()
         for name in names:
-            windows = {(e["end"], e["kw"]) for e in web.events() if e["rule"] == name and "_incomplete" not in e}
+            # After a gap, a window has no value until the next input. That must contradict no result either.
+            windows = {(e["end"], e.get("kw")) for e in web.events() if e["rule"] == name and "_incomplete" not in e}
             assert len(windows) == len(dict(windows)), name
             assert "_incomplete" not in results(name, 3)[-1]
             assert {"_incomplete" in e for e in results(f"{name}-long", 3)} == {loss != "none"}

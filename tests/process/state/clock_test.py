@@ -320,9 +320,9 @@ def test_a_step_ages_only_the_outputs_of_missed_times(tmp_path):
     with running_schedule(trigger, rule, six_s - 600, workers=1) as (_, worker, device):
         device.send(1)
         step_clock(worker, trigger, six_s + 3000)
+        assert [output["n"] for output in wait_until(lambda: device.outputs("n"), 30, "the count")] == [1]
         step_clock(worker, trigger, six_s + 6600)
         assert days_of(device, "always", 2, six_s) == [0, 0]
-        assert [output["n"] for output in device.outputs("n")] == [1]
         assert device.outputs("stale") == []
 
 
