@@ -657,7 +657,7 @@ def flag_truth(node: ast.expr, event: dict, last: dict) -> Optional[bool]:
 
 
 def flag_fault(shape: str, events: list[dict], outputs: list[tuple]) -> Optional[str]:
-    """An alarm may clear while `when` holds for the last values only if the event itself says so."""
+    """If `when` is true for the last known values, an alarm may clear only if it is false for the event."""
     when, _, clear = shape.partition(", clear: ")
     when, clear = (ast.parse(text, mode="eval").body for text in (when, clear or f"not ({when})"))
     transitions, last, is_active = {n: transition for _, transition, _, n, _ in outputs}, {}, False

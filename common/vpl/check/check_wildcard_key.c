@@ -109,15 +109,15 @@ static const char *find_wildcard(struct checker *c, struct place at, uint64_t pi
 
 /* ---- Operators with the history of one device ---- */
 
-struct history { /* What one operator remembers of earlier events. */
+struct history { /* The values that one operator stores from earlier events. */
     struct checker *c;
     struct place at;
     bool is_aggregate;
     const struct expr *total; /* The prev() call through which the current item accumulates, or NULL. */
     const char *name; /* The first construct that ignores the topic, or NULL. */
     bool reads_topic; /* The latest result of find_topic(). */
-    bool selects_topic; /* A remembered value depends on the topic. */
-    bool remembers_topic; /* The topic itself is remembered, so the operator can tell the devices apart. */
+    bool selects_topic; /* A stored value depends on the topic. */
+    bool stores_topic; /* The topic itself is stored, so the operator can distinguish the devices. */
 };
 
 static bool find_topic(void *self, struct expr *expr)
@@ -133,12 +133,12 @@ static bool find_topic(void *self, struct expr *expr)
     return true;
 }
 
-static void remember(struct history *history, const char *name, struct expr *value)
+static void add_stored_value(struct history *history, const char *name, struct expr *value)
 {
     history->reads_topic = false;
     expr_visit(value, find_topic, history);
     history->selects_topic |= history->reads_topic;
-    history->remembers_topic |= topic_call_of(history->c, history->at, value) != NULL;
+    history->stores_topic |= topic_call_of(history->c, history->at, value) != NULL;
     if (!history->reads_topic && history->name == NULL) history->name = name;
 }
 
@@ -169,8 +169,9 @@ static bool find_history(void *self, struct expr *expr)
     if (expr->kind != EXPR_CALL || !expr->is_given) return true;
     if (expr == history->total || (history->is_aggregate && !aggregate_has(expr->index, AGG_TIME_WEIGHTED)))
         return false;
-    remember(history, history->is_aggregate ? aggregate_infos[expr->index].name : builtin_infos[expr->builtin].name,
-             expr->operands.items[0]);
+    add_stored_value(history,
+                     history->is_aggregate ? aggregate_infos[expr->index].name : builtin_infos[expr->builtin].name,
+                     expr->operands.items[0]);
     return false;
 }
 
@@ -183,13 +184,14 @@ static const char *history_of(struct checker *c, const struct stream_decl *strea
         const struct arg *arg = &op->args.items[i];
         has_values |= arg->name.text.length == 0;
         if (is_changed && arg->name.text.length == 0 && !expr_is_constant(arg->value))
-            remember(&history, "changed", arg->value);
-        if (op_is(op, OP_ID_WINDOW) && text_is(arg->name.text, "while")) remember(&history, "while", arg->value);
+            add_stored_value(&history, "changed", arg->value);
+        if (op_is(op, OP_ID_WINDOW) && text_is(arg->name.text, "while"))
+            add_stored_value(&history, "while", arg->value);
         history.total = find_total(arg->value, i);
         if (history.is_aggregate || check_allows_prev(op)) expr_visit(arg->value, find_history, &history);
     }
     if (is_changed && !has_values) return "changed";
-    if (history.remembers_topic || (history.selects_topic && history.name == NULL)) return NULL;
+    if (history.stores_topic || (history.selects_topic && history.name == NULL)) return NULL;
     return op_is(op, OP_ID_ALARM) && op->alarm.settings.form != PROGRAM_ALARM_OCCURRENCE ? "alarm" : history.name;
 }
 
