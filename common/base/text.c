@@ -156,6 +156,16 @@ bool text_is_utf8_without_nul(struct text source)
     return true;
 }
 
+uint64_t text_accept_file(struct text *content)
+{
+    struct text line, rest = *content = text_without_mark(*content);
+    for (uint64_t number = 1; rest.length > 0; number++) {
+        (void)text_cut(rest, '\n', &line, &rest);
+        if (!text_is_utf8_without_nul(line)) return number;
+    }
+    return 0;
+}
+
 bool text_is_name(struct text source, size_t length_max)
 {
     if (source.length == 0 || source.length > length_max) return false;
