@@ -5,7 +5,10 @@
 #include <stdio.h>
 #include <strings.h>
 
+#include "cli/local/event_survey.h"
 #include "common/base/tzdata.h"
+
+static const char *const usual_times[] = {"timestamp", "datetime", "time", "_time", "ts"};
 
 static bool is_flag(const char *flag, const char *value)
 {
@@ -32,6 +35,14 @@ static bool is_csv(const char *path, const char *format)
     const char *extension = strrchr(path, '.');
     if (format != NULL || extension == NULL) return is_flag(format, "csv");
     return strcasecmp(extension, ".csv") == 0 || strcasecmp(extension, ".tsv") == 0;
+}
+
+static void expect_columns(struct map *names, const struct event_file_flags *flags, const struct program *program)
+{
+    for (uint32_t i = 0; i < program->fields_count; i++) map_put(names, program->fields[i], names);
+    for (size_t i = 0; i < ARRAY_COUNT(usual_times); i++) map_put_cstr(names, usual_times[i], names);
+    for (enum column_role role = 0; role < COLUMN_ROLES; role++) map_put(names, text_of(flags->columns[role]), names);
+    map_put_cstr(names, "topic", names);
 }
 
 /* Returns true if the program uses event time. If all sources read it from the same field, selects that column. */
@@ -78,7 +89,6 @@ static enum recording_format detect_recording(const struct event_reader *reader,
 
 static void select_columns(struct event_file *file, const struct event_file_flags *flags, const struct program *program)
 {
-    static const char *const usual_times[] = {"timestamp", "datetime", "time", "_time", "ts"};
     const struct csv_reader *csv = &file->reader.csv;
     struct text *names = file->columns.names;
     for (enum column_role role = 0; role < COLUMN_ROLES; role++) names[role] = text_of(flags->columns[role]);
@@ -121,11 +131,10 @@ static int check_csv_columns(const struct event_file *file)
     for (enum column_role role = 0; role < COLUMN_ROLES; role++) {
         if (names[role].length == 0 || csv_find_column(csv, names[role]) != CSV_NO_COLUMN) continue;
         if (role == COLUMN_TIME && names[COLUMN_PAYLOAD].length > 0) continue;
-        fprintf(stderr, "perun %s: %s has no column \"%.*s\"; use one of", file->reader.input.command,
-                file->reader.input.path, TEXT_ARGS(names[role]));
-        for (uint32_t i = 0; i < csv->columns_count; i++)
-            fprintf(stderr, "%s \"%.*s\"", i == 0 ? "" : ",", TEXT_ARGS(csv->columns[i].name));
-        fputc('\n', stderr);
+        OWNED(text_builder) header = {0};
+        csv_describe_header(csv, names[role], &header);
+        fprintf(stderr, "perun %s: %s has no column \"%.*s\"; %s\n", file->reader.input.command,
+                file->reader.input.path, TEXT_ARGS(names[role]), text_builder_cstr(&header));
         return ERR_INVALID;
     }
     return 0;
@@ -152,27 +161,6 @@ static bool can_read_twice(const struct event_file *file)
     return file->reader.lines.bytes_total > 0 && !is_flag(file->reader.input.path, "-");
 }
 
-/* Reading the times once more is cheaper than sorting, and needs no disk space. */
-static bool is_sorted(const struct event_file *file)
-{
-    OWNED(event_reader) scan = {0};
-    struct event_input input = file->reader.input;
-    struct event_batch batch;
-    int64_t newest_ms = EVENT_NO_TIME;
-    input.is_time_scan = true;
-    if (!can_read_twice(file) || event_reader_open(&scan, &input) != 0) return false;
-    event_reader_select(&scan, &file->columns);
-    for (uint64_t count = 0; event_reader_next(&scan, &batch) == 0; count += batch.count) {
-        for (uint32_t i = 0; i < batch.count; i++) {
-            if (batch.events[i].time_ms == EVENT_NO_TIME) continue;
-            if (batch.events[i].time_ms < newest_ms) return false;
-            newest_ms = batch.events[i].time_ms;
-        }
-        show_progress(&scan, "rows checked", count);
-    }
-    return true;
-}
-
 static int sort_events(struct event_file *file)
 {
     struct event_batch batch;
@@ -188,7 +176,10 @@ static int sort_events(struct event_file *file)
 int event_file_open(struct event_file *out, struct event_input input, const struct event_file_flags *flags,
                     const struct program *program)
 {
+    OWNED(map) expected = {0};
     *out = (struct event_file){0};
+    expect_columns(&expected, flags, program);
+    input.expected = &expected;
     input.is_csv = is_csv(input.path, flags->format);
     int rc = event_reader_open(&out->reader, &input);
     if (rc != 0) return rc;
@@ -208,11 +199,15 @@ int event_file_open(struct event_file *out, struct event_input input, const stru
         fprintf(stderr, "perun %s: cannot sort %s; name its time column with --time\n", input.command, input.path);
         return ERR_INVALID;
     }
-    bool must_sort = out->is_in_time_order && !is_sorted(out);
+    bool is_sorted = false; /* Reading the times once more is cheaper than sorting, and needs no disk space. */
+    event_reader_select(&out->reader, &out->columns);
+    if (input.is_csv || out->is_in_time_order)
+        rc = event_survey(&out->reader, program, is_flag(flags->order, "file"), &is_sorted);
+    bool must_sort = rc == 0 && out->is_in_time_order && !is_sorted;
     struct event_columns needed = out->columns;
     if (!must_sort && !out->has_arrival_times) needed.names[COLUMN_TIME] = TEXT("");
     event_reader_select(&out->reader, &needed);
-    rc = must_sort ? sort_events(out) : 0;
+    if (must_sort) rc = sort_events(out);
     progress_clear(input.progress);
     return rc;
 }
@@ -253,6 +248,7 @@ void event_file_print_summary(const struct event_file *file)
 {
     struct text time = file->columns.names[COLUMN_TIME];
     event_reader_print_summary(&file->reader);
+    if (file->reader.input.is_csv) event_survey_print_summary(&file->reader);
     if (file->untimed > 0 && !has_no_valid_time(file))
         fprintf(stderr,
                 "no valid time in `%.*s`: %" PRIu64 ", first at line %" PRIu64

@@ -13,7 +13,7 @@
 
 static void report_line(struct event_reader *reader, uint64_t line, const char *message)
 {
-    if (reader->input.is_time_scan || reader->bad_lines++ >= BAD_LINES_SHOWN) return;
+    if (reader->is_surveying || reader->bad_lines++ >= BAD_LINES_SHOWN) return;
     progress_clear(reader->input.progress);
     fprintf(stderr, "perun %s: %s:%" PRIu64 ": %s\n", reader->input.command, reader->input.path, line, message);
 }
@@ -82,7 +82,7 @@ static int decode_binary(struct event_reader *reader, struct recorded_event *eve
 {
     const char *written = event->payload.data;
     bool is_valid = payload_text_decode(&event->payload, &reader->arena);
-    if (is_valid && event->payload.data != written && !reader->input.is_time_scan)
+    if (is_valid && event->payload.data != written && !reader->is_surveying)
         missing_fields_scan(reader->input.missing, event->payload);
     if (is_valid && (event->topic.length > 0 || event->payload.data == written)) return 0;
     report_line(reader, event->line,
@@ -214,21 +214,37 @@ static struct text read_cell(struct event_reader *reader, enum column_role role)
 static struct text read_payload(struct event_reader *reader)
 {
     if (reader->cells[COLUMN_PAYLOAD] != CSV_NO_COLUMN) return read_cell(reader, COLUMN_PAYLOAD);
+    if (reader->is_typing) csv_survey_row(&reader->csv);
+    if (reader->is_typing) csv_decide_types(&reader->csv, CSV_EVENTS);
     text_builder_clear(&reader->scratch);
     csv_append_object(&reader->csv, &reader->scratch);
     return arena_text(&reader->arena, text_builder_view(&reader->scratch));
+}
+
+/* An integer with a stated unit is a Unix time. */
+static void survey_time(struct event_reader *reader, struct text cell, int64_t time_ms)
+{
+    if (time_is_plausible(time_ms)) return;
+    bool is_stated = reader->columns.time_unit != PROGRAM_TIME_DETECTED && parse_number(cell).kind == VALUE_INT;
+    if (!csv_is_serial_date(cell))
+        reader->has_relative_time |= value_is_number(parse_number(cell));
+    else if (reader->serial_line == 0 && !is_stated)
+        reader->serial_line = reader->csv.line;
 }
 
 static int read_row(struct event_reader *reader, struct recorded_event *out)
 {
     uint32_t column = reader->cells[COLUMN_TIME];
     const struct csv_cell *time = column == CSV_NO_COLUMN ? NULL : &reader->csv.cells[column];
-    bool is_skimming = reader->input.is_time_scan && time != NULL;
-    int rc = is_skimming ? csv_skim(&reader->csv, column) : csv_next(&reader->csv);
+    int rc = csv_next(&reader->csv);
     if (rc == ERR_PARSE) report_line(reader, reader->csv.line, reader->csv.error);
     if (rc != 0) return rc;
     out->time_ms = time == NULL ? EVENT_NO_TIME : parse_time(&reader->columns, time->text);
-    if (is_skimming) return 0;
+    if (reader->is_surveying) {
+        if (reader->cells[COLUMN_PAYLOAD] == CSV_NO_COLUMN) csv_survey_row(&reader->csv);
+        if (time != NULL) survey_time(reader, time->text, out->time_ms);
+        if (time != NULL || reader->time_key == NULL) return 0;
+    }
     out->topic = read_cell(reader, COLUMN_TOPIC);
     out->type = TEXT("");
     out->payload = read_payload(reader);
@@ -242,11 +258,6 @@ static int read_row(struct event_reader *reader, struct recorded_event *out)
 }
 
 /* ---- Blocks ---- */
-static void skip_byte_order_mark(struct text *text)
-{
-    if (text_starts_with(*text, "\xef\xbb\xbf")) *text = text_slice(text->data + 3, text->length - 3);
-}
-
 static int read_block(struct event_reader *reader)
 {
     struct text *rest = reader->input.is_csv ? &reader->csv.rest : &reader->evt.rest;
@@ -257,14 +268,13 @@ static int read_block(struct event_reader *reader)
     if (rc != 0) return rc;
     if (reader->input.is_csv && reader->lines.is_in_long_line)
         report_line(reader, reader->csv.line, "the line is too long and was truncated; end each row with a line feed");
-    if (reader->has_columns) skip_byte_order_mark(rest);
-    if (!reader->input.is_time_scan) missing_fields_scan(reader->input.missing, *rest);
+    if (!reader->is_surveying) missing_fields_scan(reader->input.missing, *rest);
     return 0;
 }
 
 int event_reader_open(struct event_reader *out, const struct event_input *input)
 {
-    *out = (struct event_reader){.input = *input, .evt.allows_malformed = true};
+    *out = (struct event_reader){.input = *input, .csv.expected = input->expected, .evt.allows_malformed = true};
     int rc = lines_open(&out->lines, input->path, input->is_interrupted);
     if (rc != 0) return rc;
     if (!input->is_csv) return read_block(out) == ERR_IO ? ERR_IO : 0;
@@ -278,9 +288,7 @@ int event_reader_open(struct event_reader *out, const struct event_input *input)
 
 struct text event_reader_peek(const struct event_reader *reader)
 {
-    struct text lines = reader->evt.rest;
-    skip_byte_order_mark(&lines);
-    return lines;
+    return reader->evt.rest;
 }
 
 void event_reader_select(struct event_reader *reader, const struct event_columns *columns)
@@ -292,7 +300,8 @@ void event_reader_select(struct event_reader *reader, const struct event_columns
         reader->has_columns |= name.length > 0;
         reader->cells[role] = name.length == 0 ? CSV_NO_COLUMN : csv_find_column(&reader->csv, name);
     }
-    if (reader->has_columns) skip_byte_order_mark(&reader->evt.rest);
+    if (reader->time_key != NULL) scan_keys_free(reader->time_key);
+    reader->time_key = NULL;
     if (columns->names[COLUMN_TIME].length > 0) reader->time_key = scan_keys_create(&columns->names[COLUMN_TIME], 1);
 }
 

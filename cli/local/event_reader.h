@@ -46,17 +46,22 @@ struct event_input { /* All pointers are borrowed. */
     const volatile sig_atomic_t *is_interrupted;
     struct progress *progress;
     struct missing_fields *missing;
-    bool is_time_scan; /* Only the times are needed, and invalid lines are not reported. */
+    const struct map *expected; /* See csv_reader.expected. Used only while the reader opens. */
 };
 
 struct event_reader {
     struct event_input input;
     struct lines lines;
     struct csv_reader csv;
+    struct event_columns columns;
     uint64_t bad_lines;
+    /* In the first pass, only the times and the types of CSV columns are needed, and invalid lines are not reported. */
+    bool is_surveying;
+    bool is_typing; /* The first pass saw only the start of a pipe, so each row still adds to the types. */
+    uint64_t serial_line; /* The first CSV row whose time may be a spreadsheet's serial number, or 0. */
+    bool has_relative_time; /* Some other time is a number before the year 2000, so the times count from a start. */
 
     /* Private. */
-    struct event_columns columns;
     bool has_columns;
     uint32_t cells[COLUMN_ROLES]; /* Indexes of CSV columns, or CSV_NO_COLUMN. */
     struct scan_keys *time_key;
@@ -68,7 +73,7 @@ struct event_reader {
 /* Opens the file and reads its first lines. Returns ERR_IO after printing a message. Free *out in either case. */
 MUST_CHECK int event_reader_open(struct event_reader *out, const struct event_input *input);
 struct text event_reader_peek(const struct event_reader *reader); /* Returns the first lines, unless it is CSV. */
-/* Selects the columns. Call it once, before reading. The names are borrowed. */
+/* Selects the columns. Call it before each pass. The names are borrowed. */
 void event_reader_select(struct event_reader *reader, const struct event_columns *columns);
 /* Reads at least one event. Blocks only if no complete line is buffered. Errors are those of lines_next. */
 MUST_CHECK int event_reader_next(struct event_reader *reader, struct event_batch *batch);

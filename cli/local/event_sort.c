@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <unistd.h>
 
+#include "cli/local/scratch_file.h"
 #include "common/base/bytes.h"
 #include "common/base/file.h"
 #include "common/base/mem.h"
@@ -40,19 +41,6 @@ struct event_sort {
     struct entry *heap; /* The unfinished runs, ordered by their next record. */
     size_t heap_count;
 };
-
-static const char *temporary_directory(void)
-{
-    const char *directory = getenv("TMPDIR");
-    return directory == NULL || *directory == '\0' ? "/var/tmp" : directory;
-}
-
-static int fail(void)
-{
-    fprintf(stderr, "perun: cannot sort the events in %s: %s; set TMPDIR to a directory with enough free space\n",
-            temporary_directory(), strerror(errno));
-    return ERR_IO;
-}
 
 /* Reads the head of a record and returns the record's total size. */
 static size_t read_record(const uint8_t *at, struct record *out)
@@ -92,12 +80,8 @@ static struct entry *sort_entries(struct entry *from, struct entry *to, size_t c
 
 static int spill(struct event_sort *sort, struct run *run)
 {
-    if (sort->fd < 0) {
-        OWNED(text_builder) path = {0};
-        text_append_format(&path, "%s/perun-sort-XXXXXX", temporary_directory());
-        if ((sort->fd = mkstemp(path.data)) < 0 || unlink(path.data) != 0) return fail();
-    }
-    if (!file_write(sort->fd, run->buffer.data, run->buffer.length)) return fail();
+    if (sort->fd < 0 && (sort->fd = scratch_file_open()) < 0) return scratch_file_fail("sort");
+    if (!file_write(sort->fd, run->buffer.data, run->buffer.length)) return scratch_file_fail("sort");
     run->end += run->buffer.length;
     run->buffer.length = 0;
     return 0;
@@ -180,7 +164,7 @@ static int refill(struct event_sort *sort, struct entry *entry)
         if (run->used > 0) bytes_buffer_consume(&run->buffer, run->used);
         run->used = 0;
         ssize_t count = pread(sort->fd, bytes_buffer_reserve(&run->buffer, bytes), bytes, (off_t)run->from);
-        if (count <= 0) return fail();
+        if (count <= 0) return scratch_file_fail("sort");
         run->buffer.length += (size_t)count;
         run->from += (size_t)count;
     }

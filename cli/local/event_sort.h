@@ -1,7 +1,7 @@
 /* Sorts events by time in bounded memory. The sort is stable, and an event without a time stays after its predecessor.
  *
- * This is an external merge sort (Knuth, The Art of Computer Programming, section 5.4). Sorted runs go to an unnamed
- * file in $TMPDIR, or in /var/tmp because /tmp is often held in memory. */
+ * This is an external merge sort (Knuth, The Art of Computer Programming, section 5.4). Sorted runs go to a temporary
+ * file. */
 #pragma once
 
 #include "cli/local/event_reader.h"

@@ -7,6 +7,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "cli/local/scratch_file.h"
+#include "common/base/file.h"
 #include "common/base/limits.h"
 #include "common/json/validate.h"
 
@@ -19,7 +21,7 @@ static int fail(const struct lines *lines)
 int lines_open(struct lines *out, const char *path, const volatile sig_atomic_t *is_interrupted)
 {
     struct stat status;
-    *out = (struct lines){.path = path, .is_interrupted = is_interrupted, .fd = STDIN_FILENO};
+    *out = (struct lines){.path = path, .is_interrupted = is_interrupted, .fd = STDIN_FILENO, .copy_fd = -1};
     if (strcmp(path, "-") != 0) out->fd = open(path, O_RDONLY | O_CLOEXEC);
     if (out->fd < 0) return fail(out);
     if (fstat(out->fd, &status) == 0 && S_ISREG(status.st_mode)) out->bytes_total = (uint64_t)status.st_size;
@@ -61,6 +63,8 @@ static int fill(struct lines *lines)
         count = read(lines->fd, text_builder_reserve(&lines->buffer, LINES_BLOCK_BYTES), LINES_BLOCK_BYTES);
     } while (count < 0 && errno == EINTR);
     if (count < 0) return fail(lines);
+    if (lines->copy_fd >= 0 && !file_write(lines->copy_fd, lines->buffer.data + lines->buffer.length, (size_t)count))
+        return scratch_file_fail("copy");
     lines->is_at_end = count == 0;
     lines->bytes_read += (uint64_t)count;
     lines->buffer.length += (size_t)count;
@@ -123,4 +127,26 @@ int lines_next(struct lines *lines, struct text *block)
     }
     *block = text_slice(lines->buffer.data, lines->block_length);
     return 0;
+}
+
+int lines_mark(struct lines *lines, struct lines *mark, bool may_copy)
+{
+    *mark = *lines;
+    mark->buffer = (struct text_builder){0};
+    text_append(&mark->buffer, text_builder_view(&lines->buffer));
+    if (lines->bytes_total > 0 || lines->is_at_end) return 0;
+    lines->is_at_end = !may_copy;
+    return may_copy && (lines->copy_fd = scratch_file_open()) < 0 ? scratch_file_fail("copy") : 0;
+}
+
+void lines_rewind(struct lines *lines, struct lines *mark)
+{
+    if (lines->copy_fd >= 0) mark->fd = lines->copy_fd;
+    if (lines->copy_fd < 0)
+        text_builder_free(&lines->buffer);
+    else
+        lines_close(lines);
+    if (lines->bytes_read > mark->bytes_read)
+        (void)lseek(mark->fd, -(off_t)(lines->bytes_read - mark->bytes_read), SEEK_CUR);
+    *lines = *mark;
 }

@@ -20,6 +20,7 @@ struct lines {
     bool is_at_end;
     bool is_in_long_line;
     uint64_t skipped_bytes; /* Discarded from the current line. */
+    int copy_fd; /* Between lines_mark and lines_rewind, a temporary file that receives a pipe's data. Otherwise -1. */
     uint64_t bytes_read;
     uint64_t bytes_total; /* File size, or 0 if the input is not a regular file. */
 };
@@ -35,4 +36,9 @@ static inline void lines_unread(struct lines *lines, size_t length)
 {
     lines->block_length -= length;
 }
+/* Saves the position in *mark. Always call lines_rewind afterwards. A pipe is copied to a temporary file if `may_copy`
+ * is set, and must then be read to its end. Otherwise it appears to end here. Returns ERR_IO after printing a message.
+ */
+MUST_CHECK int lines_mark(struct lines *lines, struct lines *mark, bool may_copy);
+void lines_rewind(struct lines *lines, struct lines *mark); /* Restores the buffer too, at another address. */
 void lines_close(struct lines *lines);

@@ -1,14 +1,16 @@
-/* Splits CSV text into cells and converts rows to JSON. */
+/* Splits CSV text into cells, and finds its header. */
 #include "common/base/csv.h"
 
+#include <ctype.h>
+#include <inttypes.h>
 #include <stdio.h>
 
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 
 #define DELIMITERS ",;\t|"
-#define KEY_COPY_BYTES 16u /* Keys are padded, so that short keys can be copied with a constant size. */
-#define NOT_UTF8 "the text is not UTF-8; export the file as UTF-8 or convert it with iconv"
+#define NAMES_SHOWN_MAX 32u
+#define TITLE_ROWS_MAX 32u /* The header is searched among this many rows. */
 
 PRINTF_LIKE(2, 3) static int fail(struct csv_reader *reader, const char *format, ...)
 {
@@ -113,7 +115,7 @@ static int read_row(struct csv_reader *reader, uint32_t cells_max, uint32_t *cou
     end_line(reader, at);
     *count = index + 1;
     if (is_too_long) return fail(reader, "the row exceeds %u bytes; remove large cells", LIMIT_PAYLOAD_BYTES_MAX);
-    return is_utf8 ? 0 : fail(reader, NOT_UTF8);
+    return is_utf8 ? 0 : fail(reader, TEXT_ENCODING_PROBLEM "; " TEXT_ENCODING_FIX);
 }
 
 /* Spreadsheets export unused rows as a line of delimiters. */
@@ -129,7 +131,7 @@ static bool is_header(const struct csv_reader *reader, uint32_t count)
 {
     if (count != reader->columns_count || count == 1) return false;
     for (uint32_t i = 0; i < count; i++)
-        if (!text_equal_short(reader->cells[i].text, reader->columns[i].name)) return false;
+        if (!text_equal_short(text_without_mark(reader->cells[i].text), reader->columns[i].name)) return false;
     return true;
 }
 
@@ -146,132 +148,13 @@ int csv_next(struct csv_reader *reader)
                                               : "add a delimiter for each empty cell");
 }
 
-int csv_skim(struct csv_reader *reader, uint32_t column)
-{
-    if (reader->rest.length == 0) return ERR_NOT_FOUND;
-    const char *at = reader->rest.data, *end = at + reader->rest.length, *line_end = find_special(at, end, '"');
-    if (line_end == end || !is_line_break(*line_end)) return csv_next(reader);
-    for (uint32_t i = 0; i < column && at < line_end; i++) at = find_special(at, end, reader->delimiter) + 1;
-    if (at >= line_end || *at == ' ' || *at == reader->delimiter) return csv_next(reader);
-    (void)read_bare(reader->delimiter, at, end, &reader->cells[column]);
-    end_line(reader, line_end);
-    reader->line = reader->lines_read;
-    return 0;
-}
-
-/* ---- Cells ---- */
-void csv_append_text(const struct csv_cell *cell, struct text_builder *out)
-{
-    char *to = text_builder_reserve(out, cell->text.length);
-    for (size_t i = 0; i < cell->text.length; i++) {
-        *to++ = cell->text.data[i];
-        i += cell->is_quoted && cell->text.data[i] == '"';
-    }
-    *to = '\0';
-    out->length = (size_t)(to - out->data);
-}
-
-static void append_string(const struct csv_cell *cell, struct text_builder *out)
-{
-    char escape[8];
-    text_append_char(out, '"');
-    for (size_t i = 0; i < cell->text.length; i++) {
-        unsigned char c = (unsigned char)cell->text.data[i];
-        if (c < ' ' || c == '"' || c == '\\')
-            text_append(out, text_escape_json(escape, c));
-        else
-            text_append_char(out, (char)c);
-        i += cell->is_quoted && c == '"';
-    }
-    text_append_char(out, '"');
-}
-
-static inline const char *skip_digits(const char *at, const char *end)
-{
-    while (at < end && *at >= '0' && *at <= '9') at++;
-    return at;
-}
-
-/* True if the non-empty `cell` is a number. Sets *point to its decimal separator, if it has one. */
-static inline bool is_number(struct text cell, bool allows_comma, const char **point)
-{
-    const char *end = cell.data + cell.length, *digits = cell.data + (*cell.data == '-');
-    const char *at = skip_digits(digits, end);
-    if (at == digits || (*digits == '0' && at - digits > 1)) return false;
-    if (at == end) { /* An integer beyond the range of an int stays a string, so that it keeps its digits. */
-        struct text limit = digits == cell.data ? TEXT("18446744073709551615") : TEXT("9223372036854775808");
-        size_t length = (size_t)(at - digits);
-        return length < limit.length || (length == limit.length && memcmp(digits, limit.data, length) <= 0);
-    }
-    if (*at == '.' || (*at == ',' && allows_comma)) {
-        *point = at;
-        at = skip_digits(at + 1, end);
-        if (at == *point + 1) return false;
-        if (at == end) return true;
-    }
-    if ((*at != 'e' && *at != 'E') || ++at == end) return false;
-    bool has_sign = *at == '+' || *at == '-';
-    /* Without a fraction or a sign, the cell is more likely a hexadecimal identifier. */
-    return (has_sign || *point != NULL) && at + has_sign < end && skip_digits(at + has_sign, end) == end;
-}
-
-/* Compares a cell with a lowercase word, ignoring letter case. */
-static inline bool is_word(struct text cell, struct text word)
-{
-    return cell.length == word.length && (*cell.data | ' ') == *word.data && text_equal_ignore_case(cell, word);
-}
-
-static inline bool is_missing(const struct csv_cell *cell)
-{
-    struct text text = cell->text;
-    if (text.length == 0) return true;
-    return !cell->is_quoted && (is_word(text, TEXT("null")) || text_is(text, "NaN") || text_is(text, "\\N"));
-}
-
-/* Writes a plain cell as a JSON value, which is at most two bytes longer. Returns the end of the value. */
-static inline char *write_plain(struct text cell, bool allows_comma, char *to)
-{
-    const char *point = NULL;
-    if (is_number(cell, allows_comma, &point)) {
-        memcpy(to, cell.data, cell.length);
-        if (point != NULL) to[point - cell.data] = '.';
-        return to + cell.length;
-    }
-    if (is_word(cell, TEXT("true"))) return stpcpy(to, "true");
-    if (is_word(cell, TEXT("false"))) return stpcpy(to, "false");
-    to[0] = to[cell.length + 1] = '"';
-    memcpy(to + 1, cell.data, cell.length);
-    return to + cell.length + 2;
-}
-
-void csv_append_object(const struct csv_reader *reader, struct text_builder *out)
-{
-    size_t start = out->length;
-    for (uint32_t i = 0; i < reader->columns_count; i++) {
-        const struct csv_cell *cell = &reader->cells[i];
-        struct text key = reader->columns[i].key;
-        if (reader->columns[i].is_omitted || is_missing(cell)) continue;
-        char *to = text_builder_reserve(out, key.length + cell->text.length + KEY_COPY_BYTES);
-        memcpy(to, key.data, KEY_COPY_BYTES);
-        if (key.length > KEY_COPY_BYTES) memcpy(to, key.data, key.length);
-        to += key.length;
-        if (cell->is_plain) to = write_plain(cell->text, reader->delimiter == ';', to);
-        out->length = (size_t)(to - out->data);
-        if (!cell->is_plain) append_string(cell, out);
-    }
-    if (out->length == start) text_append_char(out, '{');
-    out->data[start] = '{'; /* Replaces the comma of the first key. */
-    text_append_char(out, '}');
-}
-
 /* ---- Header ---- */
 static void skip_preamble(struct csv_reader *reader)
 {
     struct text *rest = &reader->rest;
-    if (text_starts_with(*rest, "\xef\xbb\xbf")) *rest = text_slice(rest->data + 3, rest->length - 3);
-    while (rest->length > 0 &&
-           (is_line_break(*rest->data) || text_starts_with(*rest, "sep=") || text_starts_with(*rest, "#group,") ||
-            text_starts_with(*rest, "#datatype,") || text_starts_with(*rest, "#default,")))
+    while (rest->length > 0 && (is_line_break(*rest->data) || text_starts_with(*rest, "sep=") ||
+                                text_starts_with(*rest, "#group,") || text_starts_with(*rest, "#datatype,") ||
+                                text_starts_with(*rest, "#default,") || text_starts_with(*rest, "#TYPE ")))
         end_line(reader, rest->data);
 }
 
@@ -288,6 +171,45 @@ static void detect_delimiter(struct csv_reader *reader)
         if (counts[(uint8_t)*c] > counts[(uint8_t)reader->delimiter]) reader->delimiter = *c;
 }
 
+static bool is_expected(const struct csv_reader *reader, struct text name)
+{
+    char lower[64];
+    if (reader->expected == NULL || name.length > sizeof lower) return false;
+    for (size_t i = 0; i < name.length; i++) lower[i] = (char)tolower((uint8_t)name.data[i]);
+    return map_get(reader->expected, name) != NULL || map_get(reader->expected, text_slice(lower, name.length)) != NULL;
+}
+
+/* Rates the last row as the header. Expected names count most. Unlike most titles, a header has several cells, and
+ * unlike most data, none of them starts with a digit. */
+static uint32_t rate_header(const struct csv_reader *reader, uint32_t count, bool is_first)
+{
+    uint32_t expected = 0, filled = 0;
+    bool has_digit = false;
+    for (uint32_t i = 0; i < count && i < LIMIT_PAYLOAD_FIELDS_MAX; i++) {
+        struct text name = reader->cells[i].text;
+        if (name.length == 0) continue;
+        filled++;
+        has_digit |= isdigit((uint8_t)*name.data) != 0;
+        expected += is_expected(reader, name);
+    }
+    return filled == 0 ? 0 : 1 + 2 * expected + (filled > 1 && (is_first || !has_digit));
+}
+
+/* Moves to the first row with the highest rating. A malformed row may be the header, so data does not outrank it. */
+static void skip_titles(struct csv_reader *reader)
+{
+    struct csv_reader probe = *reader;
+    for (uint32_t i = 0, count, best = 0; i<TITLE_ROWS_MAX; i += best> 0) {
+        skip_preamble(&probe);
+        detect_delimiter(&probe);
+        struct csv_reader before = probe;
+        int rc = read_row(&probe, LIMIT_PAYLOAD_FIELDS_MAX, &count);
+        uint32_t rating = rc == 0 ? rate_header(&probe, count, best == 0) : rc == ERR_PARSE ? 2 : best == 0;
+        if (rating > best) *reader = before, best = rating;
+        if (rc == ERR_NOT_FOUND) return;
+    }
+}
+
 static int add_column(struct csv_reader *reader, const struct csv_cell *cell)
 {
     OWNED(text_builder) name = {0}, key = {0};
@@ -299,10 +221,10 @@ static int add_column(struct csv_reader *reader, const struct csv_cell *cell)
         return fail(reader, "two columns are called \"%.*s\"; the first row must give each column its own name",
                     TEXT_ARGS(text_prefix(column->name, 64)));
     text_append_char(&key, ',');
-    append_string(cell, &key);
-    text_append_format(&key, ":%*s", (int)KEY_COPY_BYTES, "");
+    csv_append_string(cell, &key);
+    text_append_format(&key, ":%*s", (int)CSV_KEY_COPY_BYTES, "");
     column->key = arena_text(&reader->arena, text_builder_view(&key));
-    column->key.length -= KEY_COPY_BYTES;
+    column->key.length -= CSV_KEY_COPY_BYTES;
     reader->columns_count++;
     return 0;
 }
@@ -310,15 +232,15 @@ static int add_column(struct csv_reader *reader, const struct csv_cell *cell)
 int csv_read_header(struct csv_reader *reader)
 {
     uint32_t count = 0;
-    skip_preamble(reader);
-    detect_delimiter(reader);
     reader->cells = mem_realloc_array(reader->cells, LIMIT_PAYLOAD_FIELDS_MAX, sizeof *reader->cells);
+    skip_titles(reader);
     int rc = read_row(reader, LIMIT_PAYLOAD_FIELDS_MAX, &count);
     if (rc == ERR_NOT_FOUND && !reader->has_more)
         return fail(reader, "the file is empty; the first row must name the columns");
     if (rc != 0) return rc;
     if (count > LIMIT_PAYLOAD_FIELDS_MAX)
         return fail(reader, "the header has %u columns; export at most %u", count, LIMIT_PAYLOAD_FIELDS_MAX);
+    reader->header_line = reader->line;
     reader->columns = mem_zalloc_array(count, sizeof *reader->columns);
     for (uint32_t i = 0; i < count && rc == 0; i++) rc = add_column(reader, &reader->cells[i]);
     return rc;
@@ -331,8 +253,22 @@ uint32_t csv_find_column(const struct csv_reader *reader, struct text name)
     return CSV_NO_COLUMN;
 }
 
+void csv_describe_header(const struct csv_reader *reader, struct text missing, struct text_builder *out)
+{
+    for (uint32_t i = 0; i < reader->columns_count; i++)
+        if (text_equal_ignore_case(reader->columns[i].name, missing))
+            text_append_format(out, "`%.*s` differs only in letter case, and ", TEXT_ARGS(reader->columns[i].name));
+    text_append_format(out, "the header on line %" PRIu64 " is `", reader->header_line);
+    for (uint32_t i = 0; i < reader->columns_count && i < NAMES_SHOWN_MAX; i++) {
+        if (i > 0) text_append_char(out, reader->delimiter == '\t' ? ',' : reader->delimiter);
+        text_append(out, text_prefix(reader->columns[i].name, 64));
+    }
+    text_append_cstr(out, reader->columns_count > NAMES_SHOWN_MAX ? "...`" : "`");
+}
+
 void csv_reader_free(struct csv_reader *reader)
 {
+    for (uint32_t i = 0; i < reader->columns_count; i++) map_free(&reader->columns[i].decimals);
     free(reader->columns);
     free(reader->cells);
     arena_free(&reader->arena);

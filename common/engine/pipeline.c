@@ -7,12 +7,28 @@
 #include "common/engine/formats.h"
 #include "common/engine/operators/alarm.h"
 #include "common/engine/time/ordering.h"
+#include "common/engine/value/value_limits.h"
 
 #define SCAN_PATHS_MAX 64u
+
+/* Returns the rows of a file as an array. Each row has a budget of its own, because the size of the file is limited. */
+static struct value load_rows(struct vm *vm, const struct program_table *file)
+{
+    struct value *rows = arena_alloc(&vm->persistent, (file->rows_count + 1) * sizeof *rows);
+    for (uint32_t i = 0; i < file->rows_count; i++) {
+        work_begin(&vm->work);
+        rows[i] = vm_persist(vm, value_of_scan(&vm->work, &(struct scan_value){file->rows[i], SCAN_OBJECT}));
+        work_batch_end(&vm->work);
+    }
+    vm->work.refill_steps += (uint64_t)file->rows_count * VALUE_STEPS_PER_ELEMENT;
+    return value_array(rows, file->rows_count);
+}
 
 static bool load_globals(struct pipeline *p, struct diag_list *why)
 {
     bool is_ok = true;
+    for (uint32_t i = 0; i < p->program->globals_count; i++)
+        if (p->program->globals[i].table != NULL) p->vm.globals[i] = load_rows(&p->vm, p->program->globals[i].table);
     work_begin(&p->vm.work); /* All globals share one budget, so loading has the same limits as one input. */
     for (uint32_t i = 0; i < p->program->initializers_count; i++) {
         const struct program_initializer *load = &p->program->initializers[i];
@@ -269,4 +285,5 @@ void pipeline_set_legacy(struct pipeline *p, bool is_legacy)
     p->input.last_type_route = NULL;
     p->watermark.settles = !is_legacy && p->program->settles && p->watermark.lateness_ms > 0;
     p->watermark.follows_wall = true;
+    tables_index_files(p);
 }

@@ -24,7 +24,7 @@ static struct value spelled_component(struct pipeline *p, const struct stage *st
 {
     struct work *work = &p->vm.work;
     bool is_csv = stage[-1].op->lookup->table->is_csv;
-    if (is_csv) v = lookup_as_csv_cell(v);
+    v = lookup_as_csv_cell(p, stage[-1].op->lookup->table, v);
     if (!(is_csv ? value_is_number(v) : value_is_int(v)) || !is_text(p, stage, component)) return v;
     text_builder_clear(&work->text);
     (void)value_append_text(&work->text, v, UINT16_MAX);

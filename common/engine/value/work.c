@@ -15,7 +15,7 @@ void work_switch_stream(struct work *work, uint32_t stream)
     const struct work_budget *budget = &work->budgets[stream];
     work_grant(work, budget->input_number == work->input_number ? budget->steps_left : LIMIT_EVALUATION_STEPS_MAX);
     bool needs_refill = budget->input_number == work->input_number && budget->refills != work->refills;
-    if (needs_refill && work->steps_left < WORK_STEPS_PER_REFILL) work_grant(work, WORK_STEPS_PER_REFILL);
+    if (needs_refill) work_top_up(work);
     work->steps_untouched = UINT64_MAX;
     work->stream = stream;
 }

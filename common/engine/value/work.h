@@ -54,6 +54,7 @@ struct work {
     uint64_t steps_granted; /* All steps spent since the pipeline started, plus steps_left. */
     uint32_t stream; /* The current stream, or WORK_NO_STREAM. */
     uint32_t refills; /* Number of budget refills during this input. */
+    uint64_t refill_steps; /* The steps that a refill grants beyond WORK_STEPS_PER_REFILL, for loops over tables. */
     uint32_t generation; /* Incremented on each rewind, which invalidates parse results cached in the arena. */
     uint64_t input_number; /* Sequence number of the current input. */
     struct work_budget *budgets; /* One entry per stream. Owned by this struct. */
@@ -140,12 +141,17 @@ static inline void work_record_reread(struct work *work, uint64_t bytes)
     work->reread_bytes += bytes - WORK_REREAD_BYTES_FREE;
     work_record(work, bytes / WORK_BYTES_PER_STEP);
 }
+static inline void work_top_up(struct work *work)
+{
+    uint64_t steps = WORK_STEPS_PER_REFILL + work->refill_steps;
+    if (work->steps_left < steps) work_grant(work, steps);
+}
 /* Tops up the step budget for an event emitted by a stateful operator or by `.process`. */
 static inline void work_refill(struct work *work)
 {
     if (work->refills == WORK_REFILLS_MAX) return;
     work->refills++;
-    if (work->steps_left < WORK_STEPS_PER_REFILL) work_grant(work, WORK_STEPS_PER_REFILL);
+    work_top_up(work);
 }
 /* Like work_refill(), but also raises the output budget once per input. Buffered events come from earlier inputs, which
  * had output budgets of their own. */

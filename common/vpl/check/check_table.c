@@ -21,7 +21,8 @@ static bool is_loadable(const struct checker *c, const struct step *table)
 /* An unnamed key, such as `topic(1)` or `ids.dev`, is evaluated on both the event and the row. */
 static void check_lookup_key(struct checker *c, struct scope *scope, const struct op *op, struct arg *key)
 {
-    check_expr(c, scope, key->value);
+    bool is_string = check_expr(c, scope, key->value) == KIND_STRING;
+    check_key_column_use(op->table.file, key->name.text, is_string);
     if (key->name.text.length > 0) return;
     struct text name = expr_key_name(c->front, key->value), first, rest;
     (void)text_cut(name, '.', &first, &rest);
@@ -137,15 +138,33 @@ static const char *lookup_hint(struct checker *c, const struct scope *scope, str
                         front_corrected(front, at, at, param));
 }
 
-bool check_table_read(struct checker *c, const struct scope *scope, const struct expr *name, bool is_accessed)
+/* True if `name` may be a field of the event or an attached event. */
+static bool is_in_event(struct checker *c, const struct scope *scope, struct text name)
 {
     enum vpl_kind kind;
+    return map_get(&c->field_names, name) != NULL || check_resolve_part(c, scope, name) != NULL ||
+           (scope->shape != NULL && shape_get(scope->shape, name, &kind));
+}
+
+const struct table_decl *check_all_rows(struct checker *c, const struct scope *scope, struct expr *name)
+{
+    struct table_decl *table = name->kind == EXPR_NAME ? map_get(&c->tables, name->name) : NULL;
+    if (table == NULL || check_find_local(scope, name->name) != NULL || map_get(&c->globals, name->name) != NULL ||
+        is_in_event(c, scope, name->name))
+        return NULL;
+    if (!table->is_global) table->global = c->ast->globals_count++;
+    table->is_global = true;
+    name->resolved = RESOLVED_GLOBAL;
+    name->index = table->global;
+    return table;
+}
+
+bool check_table_read(struct checker *c, const struct scope *scope, const struct expr *name, bool is_accessed)
+{
     if (name->kind != EXPR_NAME || name->resolved != RESOLVED_FIELD) return false;
     bool is_table = map_get(&c->tables, name->name) != NULL || map_get(&c->lookups, name->name) != NULL ||
                     (is_accessed && is_other_source(c, scope, name->name));
-    if (!is_table || map_get(&c->field_names, name->name) != NULL || check_resolve_part(c, scope, name->name) != NULL ||
-        (scope->shape != NULL && shape_get(scope->shape, name->name, &kind)))
-        return false;
+    if (!is_table || is_in_event(c, scope, name->name)) return false;
     const char *hint = lookup_hint(c, scope, name->name);
     if (scope->shape == NULL && scope->qualifiers.count > 0)
         hint = front_format(c->front, "%s, or use `%.*s.%.*s` for a field of the message", hint,
@@ -268,6 +287,8 @@ static void check_expiring_tables(struct checker *c, struct table_role *types, s
 static void hash_lineage(const struct checker *c, struct table_role *types, struct stream_decl *stream)
 {
     uint64_t lineage = stream->rows_fingerprint;
+    for (uint32_t i = 0; i < c->ast->tables.count; i++)
+        if (c->ast->tables.items[i]->is_global) lineage = hash_word(lineage, c->ast->tables.items[i]->hash);
     for (uint32_t i = 0; i < stream->steps.count; i++) {
         const struct step *step = stream->steps.items[i];
         lineage = hash_word(lineage, is_own_source(stream, step) ? hash_source(&stream->from)

@@ -9,11 +9,15 @@ void check_unnest(struct checker *c, struct stream_state *state, struct op *op)
         check_bad_args(c, op, op->name.at);
         return;
     }
-    enum vpl_kind kind = check_expr(c, &state->scope, args[0].value);
+    const struct table_decl *table = check_all_rows(c, &state->scope, args[0].value);
+    enum vpl_kind kind = table != NULL ? KIND_ARRAY : check_expr(c, &state->scope, args[0].value);
     if (kind != KIND_UNKNOWN && kind != KIND_ARRAY && kind != KIND_MAP)
         report(c->front, E022, args[0].value->at, "name the field without quotes, as in `.unnest(samples)`",
                "`unnest` requires an array or a map");
-    state->scope.shape = NULL; /* The elements can add any field. */
+    if (table != NULL)
+        check_add_columns(c, &state->scope, table);
+    else
+        state->scope.shape = NULL; /* The elements can add any field. */
     if (has_time) check_expr(c, &state->scope, args[1].value);
 }
 

@@ -227,6 +227,12 @@ static void copy_lists(struct emitter *e)
     program->predicates = COPY_LIST(e, predicates);
     program->types = COPY_LIST(e, types);
     program->emits = COPY_LIST(e, emits);
+    bool *is_calculated = arena_zalloc(&program->arena, e->fields.count + 1);
+    for (uint32_t i = 0; i < e->ast->calculated_fields.count; i++) {
+        uintptr_t found = (uintptr_t)map_get(&e->field_ids, e->ast->calculated_fields.items[i]);
+        if (found > 0) is_calculated[found - 1] = true;
+    }
+    program->is_field_calculated = is_calculated;
 }
 
 static void copy_zones(struct program *program, const struct ast *ast)

@@ -154,6 +154,7 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
  * the code only tests whether a row was found. */
 void emit_looked_up(struct emitter *e, const struct text *segments, uint32_t count, bool is_existence_test);
 struct program_table *emit_table_of(struct emitter *e, struct text name);
+const struct program_table *emit_file_table(struct emitter *e, const struct table_decl *file); /* With its rows. */
 void emit_tables(struct emitter *e); /* Completes the tables after all streams have been emitted. */
 
 /* ---- Alarms (emit_alarm.c, emit_alarm_causes.c and emit_alarm_terms.c) ---- */

@@ -36,13 +36,24 @@ void emit_looked_up(struct emitter *e, const struct text *segments, uint32_t cou
     emit_op(e, OP_LOOKED_UP, table, column, 1);
 }
 
-static void emit_rows(struct emitter *e, const struct table_decl *file, struct program_table *out)
+static const struct text *copy_rows(struct emitter *e, const struct text *rows, uint32_t count)
 {
-    struct text *rows = emit_copy(e, file->rows.items, file->rows.count, sizeof *rows);
-    for (uint32_t i = 0; i < file->rows.count; i++) rows[i] = emit_text(e, rows[i]);
-    out->rows = rows;
+    struct text *copy = emit_copy(e, rows, count, sizeof *rows);
+    for (uint32_t i = 0; i < count; i++) copy[i] = emit_text(e, rows[i]);
+    return copy;
+}
+
+const struct program_table *emit_file_table(struct emitter *e, const struct table_decl *file)
+{
+    struct program_table *out = emit_table_of(e, file->name.text);
+    if (out->rows != NULL) return out;
+    out->rows = copy_rows(e, file->rows.items, file->rows.count);
+    if (file->legacy_rows != NULL && e->front->options->was_accepted)
+        out->legacy_rows = copy_rows(e, file->legacy_rows, file->rows.count);
     out->rows_count = file->rows.count;
     out->is_csv = file->is_csv;
+    out->has_decimal_ids = file->has_decimal_ids;
+    return out;
 }
 
 /* Returns true for the first lookup with this id. */
@@ -95,7 +106,7 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
     }
     uint32_t number = table_of(e, op->step.source.text);
     struct emitted_table *table = &e->tables.items[number];
-    if (op->table.file != NULL && table->out->rows == NULL) emit_rows(e, op->table.file, table->out);
+    if (op->table.file != NULL) (void)emit_file_table(e, op->table.file);
     *lookup = (struct program_lookup){.table = table->out,
                                       .kind = op->table.kind,
                                       .id = op->table.id,

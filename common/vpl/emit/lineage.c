@@ -325,6 +325,9 @@ void lineage_init(struct lineage *lineage, struct front *front, const struct ast
                                 .globals = arena_zalloc(&front->arena, (ast->globals_count + 1) * sizeof(uint64_t)),
                                 .work_left = WORK_MAX,
                                 .source_id = lineage_name(front->source)};
+    for (uint32_t i = 0; i < ast->tables.count; i++) /* An edit of the rows keeps the state, as it does for a lookup. */
+        if (ast->tables.items[i]->is_global)
+            lineage->globals[ast->tables.items[i]->global] = lineage_name(ast->tables.items[i]->name.text);
     for (uint32_t i = 0; i < ast->globals.count; i++) {
         const struct global_decl *global = ast->globals.items[i];
         lineage->globals[global->index] = lineage_of(lineage, &(struct lineage_scope){0}, global->value);

@@ -276,6 +276,9 @@ struct ast *parser_run(struct front *front, struct tokens tokens)
         p = (struct parser){.front = front, .ast = p.ast, .tokens = tokens, .at = p.at};
     }
     fingerprint_streams(front, &statements);
+    for (uint32_t i = 0; p.ast->tables.count > 0 && i < tokens.count; i++)
+        if (tokens.items[i].kind == TOKEN_NAME && tokens.items[i + 1].kind != TOKEN_PAREN_OPEN)
+            PUSH(front, &p.ast->names, tokens.items[i].text);
     return p.ast;
 }
 

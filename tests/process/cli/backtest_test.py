@@ -95,7 +95,7 @@ def test_a_file_that_exceeds_the_sort_buffer_is_sorted_stably(tmp_path):
         ('ts,n\n1,"1\n2,2\n', [], 1, 1, "e.csv:2: cell 2 has an unmatched quote"),
         ("ts,n\n1,LONG\n2,2\n", [], 1, 1, "e.csv:2: the row exceeds"),
         ("", [], 1, 0, "the file is empty"),
-        ("at,n\n1,1\n", ["--time", "ts"], 1, 0, 'has no column "ts"; use one of "at", "n"'),
+        ("at,n\n1,1\n", ["--time", "ts"], 1, 0, 'has no column "ts"; the header on line 1 is `at,n`'),
         ("at,n\n1,1\n", ["--time", "at", "--time-zone", "Berlin"], 1, 0, "unknown time zone"),
         ("at,n\n1,1\n", [], 0, 1, "no time column found"),
         ("ts,n\n1,1\nsoon,2\n", [], 0, 2, "no valid time in `ts`: 1, first at line 3"),

@@ -1,0 +1,225 @@
+/* Follows the columns of CSV tables through a program, and refuses cells that would give wrong results there. */
+#include <ctype.h>
+#include <stdio.h>
+
+#include "common/base/clock.h"
+#include "common/vpl/check/check_table_file.h"
+
+#define CELL_BYTES_SHOWN 40u
+#define NUMBER_FIX "write a number without a unit, or leave the cell empty"
+#define TIME_FIX "format the column as YYYY-MM-DD, or read text with `parse_time(x, \"%d.%m.%Y\")`"
+
+/* ---- The origins of values ---- */
+static struct table_column *find_column(const struct table_decl *table, struct text name)
+{
+    bool is_read = table != NULL && table->csv != NULL && !table->has_error;
+    uint32_t index = is_read ? csv_find_column(&table->csv->reader, name) : CSV_NO_COLUMN;
+    return index == CSV_NO_COLUMN ? NULL : &table->csv->columns[index];
+}
+
+bool check_is_row(const struct scope *scope, const struct expr *expr)
+{
+    if (expr->kind != EXPR_NAME || expr->resolved != RESOLVED_LOCAL) return expr->resolved == RESOLVED_LOOKED_UP;
+    return check_find_local(scope, expr->name)->row_of != NULL;
+}
+
+static struct table_column *column_of_field(const struct checker *c, const struct scope *scope, struct text name)
+{
+    bool may_be_built = !check_is_original(c, scope) || scope->has_built_input || scope->parts.count > 0;
+    return may_be_built ? map_get(&c->column_fields, name) : NULL;
+}
+
+/* A parameter may be the row of any table. */
+static struct table_column *column_of_access(const struct checker *c, const struct scope *scope,
+                                             const struct expr *access)
+{
+    const struct expr *first = access->operands.items[0];
+    const struct suffix *last = &access->suffixes.items[access->suffixes.count - 1];
+    bool is_quoted =
+        last->kind == SUFFIX_INDEX && last->from->kind == EXPR_LITERAL && last->from->literal.kind == CONSTANT_STRING;
+    if (first->kind != EXPR_NAME || (last->kind != SUFFIX_MEMBER && !is_quoted)) return NULL;
+    struct text name = is_quoted ? last->from->literal.string : last->name.text;
+    if (first->resolved == RESOLVED_LOOKED_UP) return find_column(map_get(&c->tables, first->name), name);
+    if (access->suffixes.count > 1) return NULL;
+    if (first->resolved != RESOLVED_LOCAL) return column_of_field(c, scope, name);
+    const struct table_decl *table = check_find_local(scope, first->name)->row_of;
+    struct table_column *column = find_column(table, name);
+    for (uint32_t i = 0; table == NULL && column == NULL && i < c->ast->tables.count; i++)
+        column = find_column(c->ast->tables.items[i], name);
+    return column;
+}
+
+/* True if the result of `expr` is one of its operands. */
+static bool picks_operand(const struct expr *expr)
+{
+    if (expr->kind == EXPR_CHAIN) return expr->links.items[0].opcode == OP_COALESCE;
+    if (expr->kind != EXPR_CALL) return expr->kind == EXPR_IF;
+    if (builtin_has(expr->builtin, FN_DEFAULTS | FN_HISTORY)) return true;
+    return expr->is_given && (expr->index == AGGREGATE_FIRST || expr->index == AGGREGATE_LAST);
+}
+
+static struct table_column *column_of(const struct checker *c, const struct scope *scope, const struct expr *expr)
+{
+    if (expr->kind == EXPR_ACCESS) return column_of_access(c, scope, expr);
+    if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_LOCAL) return check_find_local(scope, expr->name)->column;
+    if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_FIELD) return column_of_field(c, scope, expr->name);
+    if (!picks_operand(expr) && expr->resolved != RESOLVED_EARLIER_ITEM) return NULL;
+    for (uint32_t i = expr->kind == EXPR_IF; i < expr->operands.count; i++)
+        if (expr->operands.items[i]->column != NULL) return expr->operands.items[i]->column;
+    return NULL;
+}
+
+/* ---- The uses of values ---- */
+static bool is_builtin_call(const struct expr *expr, enum builtin builtin)
+{
+    return expr->kind == EXPR_CALL && !expr->is_given && expr->builtin == builtin;
+}
+
+/* True if a call requires a number as argument `index`, although check_numeric_use() has not marked it. */
+static bool calculates(const struct checker *c, const struct scope *scope, const struct expr *call, uint32_t index)
+{
+    const struct fn_decl *function = map_get(&c->functions, call->name);
+    for (uint32_t i = 0; function != NULL && i < function->param_reads.count; i++)
+        if (function->param_reads.items[i]->index == index && function->param_reads.items[i]->is_numeric) return true;
+    if (function != NULL) return false;
+    if (!call->is_given || builtin_has(call->builtin, FN_HISTORY))
+        return scope->optional != call &&
+               (is_builtin_call(call, BUILTIN_TO_FLOAT) || is_builtin_call(call, BUILTIN_TO_INT));
+    return (aggregate_infos[call->index].value_types & ARG_NUMBER) != 0 && index == (call->index == AGGREGATE_TOP);
+}
+
+/* True if `expr` requires a time as operand `index`. */
+static bool reads_time(const struct expr *expr, uint32_t index)
+{
+    if (expr->kind == EXPR_CHAIN)
+        return expr->links.items[0].opcode >= OP_EQUAL && expr->links.items[0].opcode <= OP_GREATER_EQUAL &&
+               is_builtin_call(expr->operands.items[1 - index], BUILTIN_DATE);
+    return index == 0 && (is_builtin_call(expr, BUILTIN_TIMESTAMP) || is_builtin_call(expr, BUILTIN_HOUR) ||
+                          is_builtin_call(expr, BUILTIN_WEEKDAY) || is_builtin_call(expr, BUILTIN_DATE) ||
+                          is_builtin_call(expr, BUILTIN_FORMAT_TIME));
+}
+
+void check_trace_column(struct checker *c, const struct scope *scope, struct expr *expr)
+{
+    expr->column = column_of(c, scope, expr);
+    if (expr->column != NULL || expr->kind == EXPR_NAME || expr->kind == EXPR_ACCESS) PUSH(c->front, &c->reads, expr);
+    for (uint32_t i = 0; i < expr->operands.count; i++) {
+        struct expr *operand = expr->operands.items[i];
+        operand->is_calculated |= expr->kind == EXPR_CALL && calculates(c, scope, expr, i);
+        if (operand->column != NULL && operand->column->time_use == NULL && reads_time(expr, i))
+            operand->column->time_use = operand;
+    }
+}
+
+void check_key_column_use(const struct table_decl *table, struct text name, bool is_string)
+{
+    struct table_column *column = find_column(table, name);
+    if (column == NULL) return;
+    column->csv->is_key = true;
+    column->csv->is_string_key |= is_string;
+}
+
+void check_add_columns(struct checker *c, struct scope *scope, const struct table_decl *table)
+{
+    const struct event_shape *parts[] = {scope->shape, table->shape};
+    struct event_shape *shape = parts[0] == NULL || parts[1] == NULL ? NULL : shape_new(c, table->name.text);
+    for (size_t i = 0; shape != NULL && i < ARRAY_COUNT(parts); i++)
+        MAP_EACH (entry, &parts[i]->fields) shape_put(shape, text_slice(entry->key, entry->key_length), KIND_UNKNOWN);
+    if (shape != NULL && parts[0]->is_exact && parts[1]->is_exact) shape->is_exact = true, shape->file = table;
+    for (uint32_t i = 0; table->csv != NULL && !table->has_error && i < table->csv->reader.columns_count; i++)
+        map_put(&c->column_fields, table->csv->reader.columns[i].name, &table->csv->columns[i]);
+    scope->shape = shape;
+    scope->has_built_input = true;
+}
+
+void check_column_uses(struct checker *c)
+{
+    for (uint32_t i = 0; i < c->reads.count; i++) {
+        const struct expr *read = c->reads.items[i];
+        if (!read->is_numeric && !read->is_calculated) continue;
+        if (read->column != NULL && read->column->calculation == NULL) {
+            read->column->calculation = read;
+            read->column->csv->is_calculated = true;
+        }
+        if (read->kind == EXPR_NAME) PUSH(c->front, &c->ast->calculated_fields, read->name);
+        if (read->kind == EXPR_ACCESS) PUSH(c->front, &c->ast->calculated_fields, read->suffixes.items[0].name.text);
+    }
+}
+
+/* ---- Cells ---- */
+static void refuse(struct checker *c, const struct table_decl *table, const struct table_column *column,
+                   const struct expr **use, struct text cell, uint64_t line, const char *problem, const char *fix)
+{
+    report(c->front, E136, (*use)->at, fix, "table file `%.*s`, line %u: the cell `%.*s` of column `%.*s` %s",
+           TEXT_ARGS(table->path.text), (unsigned)line, TEXT_ARGS(text_prefix(cell, CELL_BYTES_SHOWN)),
+           TEXT_ARGS(column->csv->name), problem);
+    *use = NULL;
+}
+
+/* True if the start of `cell` matches `pattern`, a format of sscanf that ends with %n. */
+static bool starts_like(struct text cell, const char *pattern)
+{
+    char start[32];
+    int length = 0;
+    snprintf(start, sizeof start, "%.*s", TEXT_ARGS(text_prefix(cell, sizeof start - 1)));
+    (void)sscanf(start, pattern, &length);
+    return length > 0;
+}
+
+/* Returns the fix for a string that a rule orders or calculates with although it is a date, a time of day or a quantity
+ * that does not sort as text. Returns NULL for other strings, such as names and ISO dates. */
+static const char *fix_for_unsortable(struct text cell)
+{
+    int64_t ms;
+    size_t digits = 0;
+    while (digits < cell.length && isdigit((uint8_t)cell.data[digits])) digits++;
+    if (digits == cell.length || (digits == 2 && cell.data[2] == ':') || clock_parse_time(cell, 0, &ms) == 0)
+        return NULL;
+    if (digits == 1 && cell.data[1] == ':') return "write the hour with two digits, as in 08:00";
+    if (starts_like(cell, "%*4[0-9]%*1[-./]%*2[0-9]%*1[-./]%*[0-9]%n")) return TIME_FIX;
+    if (starts_like(cell, "%*[0-9]%*1[-]%*[0-9W]%n")) return NULL; /* A month or a week, such as 2026-03. */
+    return digits > 0 || starts_like(cell, "%*[-+$€£¥ ]%*[0-9]%n") ? NUMBER_FIX : NULL;
+}
+
+static void check_calculation(struct checker *c, const struct table_decl *table, struct table_column *column,
+                              struct text cell, enum csv_kind kind)
+{
+    const struct csv_column *csv = column->csv;
+    uint64_t line = table->csv->reader.line;
+    const char *fix = kind == CSV_STRING && !csv->is_text ? fix_for_unsortable(cell) : NULL;
+    column->has_number |= kind == CSV_NUMBER;
+    if (kind == CSV_STRING && column->string_line == 0) column->string = cell, column->string_line = line;
+    if (csv->is_ambiguous)
+        refuse(c, table, column, &column->calculation, csv->ambiguous, csv->ambiguous_line,
+               "can be a fraction or have a thousands separator",
+               "remove the separator if it groups thousands, and otherwise append a 0");
+    else if (column->has_number && column->string_line > 0)
+        refuse(c, table, column, &column->calculation, column->string, column->string_line,
+               "is not a number, but the rule calculates with it", NUMBER_FIX);
+    else if (fix != NULL)
+        refuse(c, table, column, &column->calculation, cell, line,
+               "is text, but the rule calculates with it or orders by it", fix);
+}
+
+static void check_time_cell(struct checker *c, const struct table_decl *table, struct table_column *column,
+                            struct text cell)
+{
+    int64_t ms;
+    const char *problem = NULL;
+    if (csv_is_serial_date(cell))
+        problem = "is a spreadsheet's serial number, but the rule reads it as a time";
+    else if (starts_like(cell, "%*4[0-9]%*1[-./ ]%*9[0-9A-Za-z]%*1[-./ ]%n") && clock_parse_time(cell, 0, &ms) != 0)
+        problem = "is not an ISO date, but the rule reads it as a time";
+    if (problem != NULL) refuse(c, table, column, &column->time_use, cell, table->csv->reader.line, problem, TIME_FIX);
+    if (problem != NULL) column->calculation = NULL;
+}
+
+void check_cells(struct checker *c, const struct table_decl *table)
+{
+    const struct csv_reader *csv = &table->csv->reader;
+    for (uint32_t i = 0; i < csv->columns_count; i++) {
+        struct table_column *column = &table->csv->columns[i];
+        if (column->time_use != NULL) check_time_cell(c, table, column, csv->cells[i].text);
+        if (column->calculation != NULL) check_calculation(c, table, column, csv->cells[i].text, csv_kind_of(csv, i));
+    }
+}
