@@ -125,10 +125,10 @@ static int read_date(struct text *source, int64_t *days)
 
 static int read_time(struct text *source, int64_t *ms)
 {
-    unsigned hour, minute, second, fraction_ms = 0;
-    if (read_digits(source, 2, &hour) != 0 || read_char(source, ":", NULL) != 0 ||
-        read_digits(source, 2, &minute) != 0 || read_char(source, ":", NULL) != 0 ||
-        read_digits(source, 2, &second) != 0)
+    unsigned hour, minute, second = 0, fraction_ms = 0;
+    if (read_digits(source, 2, &hour) != 0 || read_char(source, ":", NULL) != 0 || read_digits(source, 2, &minute) != 0)
+        return ERR_PARSE;
+    if (source->length > 0 && (read_char(source, ":", NULL) != 0 || read_digits(source, 2, &second) != 0))
         return ERR_PARSE;
     if (hour > 23 || minute > 59 || second > 60) return ERR_PARSE;
     struct text fraction = *source;
@@ -160,8 +160,9 @@ int clock_parse_zone(struct text source, int64_t *zone_ms)
 
 static int read_date_time(struct text *source, int64_t *local_ms)
 {
-    int64_t days, time_ms;
-    if (read_date(source, &days) != 0 || read_char(source, "Tt ", NULL) != 0 || read_time(source, &time_ms) != 0)
+    int64_t days, time_ms = 0;
+    if (read_date(source, &days) != 0) return ERR_PARSE;
+    if (source->length > 0 && (read_char(source, "Tt ", NULL) != 0 || read_time(source, &time_ms) != 0))
         return ERR_PARSE;
     *local_ms = days * CLOCK_DAY_MS + time_ms;
     return 0;
@@ -178,6 +179,10 @@ int clock_parse_local_time(struct text source, int64_t *local_ms)
 int clock_parse_time(struct text source, int64_t zone_ms, int64_t *ms)
 {
     int64_t local_ms;
+    if (text_ends_with(source, " UTC")) {
+        source.length -= strlen(" UTC");
+        zone_ms = 0;
+    }
     if (read_date_time(&source, &local_ms) != 0) return ERR_PARSE;
     bool has_blank = read_char(&source, " ", NULL) == 0;
     if ((has_blank || source.length > 0) && clock_parse_zone(source, &zone_ms) != 0) return ERR_PARSE;

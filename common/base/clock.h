@@ -52,8 +52,8 @@ static inline int64_t clock_floor_div(int64_t time, int64_t unit)
     return time / unit - (time % unit < 0);
 }
 /* Parses an RFC 3339 timestamp, including variants common in data loggers. The separator may be "T", "t" or a space.
- * Fractional seconds are truncated to milliseconds. A timestamp without a zone uses the offset `zone_ms`. Returns
- * ERR_PARSE on invalid input. */
+ * Without an offset, the text may end after the day or the minute. " UTC" may follow. Fractional seconds are truncated
+ * to milliseconds. A timestamp without a zone uses the offset `zone_ms`. Returns ERR_PARSE on invalid input. */
 MUST_CHECK int clock_parse_time(struct text source, int64_t zone_ms, int64_t *ms);
 /* Like clock_parse_time with an offset of 0, but returns ERR_PARSE if the timestamp has a zone. */
 MUST_CHECK int clock_parse_local_time(struct text source, int64_t *local_ms);

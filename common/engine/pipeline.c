@@ -265,7 +265,7 @@ void pipeline_free(struct pipeline *p)
 void pipeline_set_legacy(struct pipeline *p, bool is_legacy)
 {
     if (p->is_legacy == is_legacy) return;
-    p->is_legacy = is_legacy;
+    p->is_legacy = p->vm.is_legacy = is_legacy;
     p->input.last_type_route = NULL;
     p->watermark.settles = !is_legacy && p->program->settles && p->watermark.lateness_ms > 0;
     p->watermark.follows_wall = true;

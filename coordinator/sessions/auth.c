@@ -70,11 +70,9 @@ static const char *key_problem(const struct auth_keys *keys, const struct json *
 
 static bool read_expiry(const struct json *entry, uint64_t *expires_ms)
 {
-    struct text source = text_of(json_text_or(entry, "expires", "")), rest = source;
     int64_t ms;
     if (json_kind(json_get(entry, "expires")) == JSON_NULL) return true;
-    if (clock_parse_time(source, 0, &ms) != 0 && (clock_consume_time_literal(&rest, &ms) != 0 || rest.length > 0))
-        return false;
+    if (clock_parse_time(text_of(json_text_or(entry, "expires", "")), 0, &ms) != 0) return false;
     *expires_ms = ms < 1 ? 1 : (uint64_t)ms;
     return true;
 }

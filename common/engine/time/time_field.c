@@ -11,20 +11,9 @@
 #define SHOWN_BYTES_MAX 48u
 
 /* ---- Conversion ---- */
-/* Also accepts the suffix " UTC", and timestamps that end after the day or the minute. */
-static bool convert_string(struct text text, int64_t *ms)
-{
-    char whole[] = "0000-00-00 00:00:00";
-    if (clock_parse_time(text, 0, ms) == 0) return true;
-    if (text_ends_with(text, " UTC")) text.length -= strlen(" UTC");
-    if (text.length == strlen("0000-00-00") || text.length == strlen("0000-00-00 00:00"))
-        text = text_of(memcpy(whole, text.data, text.length));
-    return clock_parse_time(text, 0, ms) == 0;
-}
-
 bool time_field_convert(struct value field, enum program_time_unit unit, int64_t *ms)
 {
-    if (field.kind == VALUE_STRING && convert_string(value_text(field), ms)) return true;
+    if (field.kind == VALUE_STRING && clock_parse_time(value_text(field), 0, ms) == 0) return true;
     if (field.kind != VALUE_TIMESTAMP) field = unix_time_convert(field, unit);
     *ms = field.integer;
     return field.kind == VALUE_TIMESTAMP && *ms >= CLOCK_MS_MIN && *ms <= CLOCK_MS_MAX;

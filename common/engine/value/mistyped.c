@@ -140,7 +140,7 @@ void mistyped_check_slow(struct work *work, struct argument_types *types, struct
 static bool can_count_call(const struct instruction *call)
 {
     return builtin_has(call->a, FN_STRICT | FN_COMPARES) || builtin_find_param(call->a, ARG_REGEX) < call->b ||
-           builtin_find_param(call->a, ARG_ZONE) < call->b;
+           builtin_find_param(call->a, ARG_ZONE) != UINT32_MAX;
 }
 
 static bool can_count(const struct program *program, struct program_code code)

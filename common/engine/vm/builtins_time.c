@@ -19,22 +19,39 @@ static bool read_zone(struct vm *vm, const struct value *args, uint32_t count, u
     return named != NULL;
 }
 
-static struct value parse_timestamp(struct text source, const struct zone *zone)
+/* True for the forms that 0.6.0 did not read: those without seconds, and those that end in " UTC". */
+static bool is_new_form(struct text source)
+{
+    return source.length < strlen("2026-03-01 10:00:03") || text_ends_with(source, " UTC");
+}
+
+/* A string without an offset is a local time in `zone`. */
+static struct value to_timestamp(struct vm *vm, struct value v, const struct zone *zone)
 {
     int64_t ms;
+    if (v.kind == VALUE_TIMESTAMP) return v;
+    v = operand_number(v);
+    if (v.kind != VALUE_STRING) return unix_time_convert(v, PROGRAM_TIME_DETECTED);
+    struct text source = value_text(v);
+    if (!work_charge(&vm->work, v.count / 8) || (vm->is_legacy && is_new_form(source))) return value_null();
     bool is_named = zone->eras_count > 0;
     if (is_named && clock_parse_local_time(source, &ms) == 0) return value_timestamp(zone_instant(zone, ms));
-    return clock_parse_time(source, zone->offset_ms, &ms) == 0 ? value_timestamp(ms) : value_null();
+    if (clock_parse_time(source, zone->offset_ms, &ms) == 0) return value_timestamp(ms);
+    mistyped_count(&vm->work, "a string is not a time such as 2026-03-01 10:00, so read it with parse_time()");
+    return value_null();
 }
 
 BUILTIN(BUILTIN_TIMESTAMP)
 {
     struct zone zone;
-    if (!read_zone(vm, args, count, 1, &zone)) return value_null();
-    if (args[0].kind == VALUE_TIMESTAMP) return args[0];
-    struct value v = operand_number(args[0]);
-    if (v.kind != VALUE_STRING) return unix_time_convert(v, PROGRAM_TIME_DETECTED);
-    return work_charge(&vm->work, v.count / 8) ? parse_timestamp(value_text(v), &zone) : value_null();
+    return read_zone(vm, args, count, 1, &zone) ? to_timestamp(vm, args[0], &zone) : value_null();
+}
+
+/* Reads a time that is to be shown in `zone`. A date alone means that day in the zone, so that it keeps its weekday. */
+static struct value read_shown_time(struct vm *vm, struct value v, const struct zone *zone)
+{
+    bool is_date = v.kind == VALUE_STRING && v.count == strlen("2026-03-01");
+    return is_date ? to_timestamp(vm, v, zone) : run_BUILTIN_TIMESTAMP(vm, &v, 1);
 }
 
 /* Converts a time and an optional time zone argument to local time, in milliseconds since 1970. Returns false if either
@@ -42,8 +59,9 @@ BUILTIN(BUILTIN_TIMESTAMP)
 static bool read_local_time(struct vm *vm, const struct value *args, uint32_t count, int64_t *ms)
 {
     struct zone zone;
-    struct value time = run_BUILTIN_TIMESTAMP(vm, args, 1);
-    if (time.kind != VALUE_TIMESTAMP || !read_zone(vm, args, count, 1, &zone)) return false;
+    if (!read_zone(vm, args, count, 1, &zone)) return false;
+    struct value time = read_shown_time(vm, args[0], &zone);
+    if (time.kind != VALUE_TIMESTAMP) return false;
     *ms = time.integer + zone_span_at(&zone, time.integer).offset_ms;
     return *ms >= CLOCK_MS_MIN && *ms <= CLOCK_MS_MAX;
 }
@@ -78,9 +96,9 @@ static bool charge_pattern(struct vm *vm, struct value pattern)
 BUILTIN(BUILTIN_FORMAT_TIME)
 {
     struct zone zone;
-    struct value time = run_BUILTIN_TIMESTAMP(vm, args, 1);
-    if (time.kind != VALUE_TIMESTAMP || !charge_pattern(vm, args[1]) || !read_zone(vm, args, count, 2, &zone))
-        return value_null();
+    if (!read_zone(vm, args, count, 2, &zone)) return value_null();
+    struct value time = read_shown_time(vm, args[0], &zone);
+    if (time.kind != VALUE_TIMESTAMP || !charge_pattern(vm, args[1])) return value_null();
     text_builder_clear(&vm->work.text);
     if (!time_pattern_format(&vm->work.text, time.integer, value_text(args[1]), &zone)) return value_null();
     return value_string_copy(&vm->work, text_builder_view(&vm->work.text));

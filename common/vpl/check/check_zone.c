@@ -1,4 +1,6 @@
 /* Resolves time zone names, and checks the zones and patterns of windows, timers and date functions. */
+#include <ctype.h>
+
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/base/time_pattern.h"
@@ -92,12 +94,27 @@ static void check_pattern(struct checker *c, const struct expr *call, const char
                "`%.*s` does not support `%.*s`", TEXT_ARGS(call->name), TEXT_ARGS(directive));
 }
 
+static void check_time_string(struct checker *c, const struct expr *call)
+{
+    struct constant time;
+    double unix_time;
+    int64_t ms;
+    if (!check_call_constant(c, call, 0, &time) || time.kind != CONSTANT_STRING) return;
+    if (clock_parse_time(time.string, 0, &ms) == 0 || text_parse_f64(time.string, &unix_time) == 0) return;
+    bool has_digit = false; /* A word such as "never" can stand for no time on purpose. */
+    for (size_t i = 0; i < time.string.length; i++) has_digit |= isdigit((uint8_t)time.string.data[i]) != 0;
+    report(c->front, has_digit ? E136 : W035, call->operands.items[0]->at,
+           "write a time such as \"2026-03-01\" or \"2026-03-01 10:00\", or use `parse_time(s, pattern)`",
+           "this string is not a time, so `%.*s` is always null", TEXT_ARGS(call->name));
+}
+
 void check_time_call(struct checker *c, const struct expr *call)
 {
     struct constant zone;
     uint32_t zone_index = builtin_find_param(call->builtin, ARG_ZONE);
     if (call->builtin == BUILTIN_FORMAT_TIME) check_pattern(c, call, TIME_PATTERN_FORMATTED);
     if (call->builtin == BUILTIN_PARSE_TIME) check_pattern(c, call, TIME_PATTERN_PARSED);
+    if (zone_index != UINT32_MAX && call->builtin != BUILTIN_PARSE_TIME) check_time_string(c, call);
     if (zone_index >= call->operands.count) return;
     if (check_call_constant(c, call, zone_index, &zone)) (void)resolve_zone(c, call->operands.items[zone_index]);
 }
