@@ -23,7 +23,15 @@ struct codec_input { /* Borrowed until the output has been consumed. */
     uint64_t state_bytes_max; /* A stateful codec does not grow beyond this size. */
     bool may_reply; /* The caller publishes the reply in the output. */
     bool has_all_messages; /* A filter without a reply_problem matches, so no message of the sender is left out. */
+    bool is_legacy; /* A plain string keeps its line end, as in 0.6.0. */
 };
+
+/* Removes every LF and CR at the end of a text payload. */
+static inline struct text codec_without_line_end(struct text text)
+{
+    while (text_ends_with(text, "\n") || text_ends_with(text, "\r")) text.length--;
+    return text;
+}
 
 struct codec_layout { /* The fields that play each role in a point. Borrows its memory. */
     struct codec_names {

@@ -25,7 +25,7 @@ static void decode_json(void *self, const struct codec_input *in, struct codec_o
     if (status != SCAN_OK) codec_reject(out, (enum codec_status)status, "the error is in the decompressed payload");
 }
 
-/* A payload that is not valid JSON becomes a string. */
+/* A payload that is not valid JSON becomes a string, without the line ends that follow it. */
 static void decode_value(void *self, const struct codec_input *in, struct codec_output *out)
 {
     (void)self;
@@ -41,7 +41,7 @@ static void decode_value(void *self, const struct codec_input *in, struct codec_
     if (status == SCAN_OK)
         codec_put(out, text_trim(source));
     else
-        json_append_text(&out->json, source);
+        json_append_text(&out->json, in->is_legacy ? source : codec_without_line_end(source));
     codec_put(out, TEXT("}"));
     codec_add_event(out, 0, in->payload);
 }

@@ -111,7 +111,8 @@ void formats_decode(struct pipeline *p, uint32_t index, struct text payload, boo
                                          .now_ms = (int64_t)p->counters.last_event_ms,
                                          .state_bytes_max = p->budget.limit_bytes / BUDGET_SHARE,
                                          .may_reply = replying != NULL,
-                                         .has_all_messages = has_all_messages(p, index)},
+                                         .has_all_messages = has_all_messages(p, index),
+                                         .is_legacy = p->is_legacy},
                     out);
     p->formats.decoded = out;
     work_record(&p->vm.work, (payload.length + out->payload.length + out->json.length) / BYTES_PER_STEP);

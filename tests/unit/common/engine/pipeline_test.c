@@ -160,6 +160,9 @@ TEST(the_legacy_results_apply_only_while_they_are_selected)
         {").emit(a)", "{\"type\":\"S\",\"a\":1}", "{\"type\":\"S\",\"a\":1}", "\"a\":1"},
         {").emit(a: data.a)", "{\"type\":\"E\",\"data\":{\"a\":1}}", "{\"type\":\"E\",\"data\":{\"a\":1}}", "\"a\":1"},
         {", time: ts, allowed_lateness: 5s).changed(ts)", "{\"ts\":500} {\"ts\":500}", "{\"ts\":500}", "500"},
+        {", format: \"value\").where(value == \"ON\").emit(hit: 1)", "ON\r\n", "ON\r\n", "hit"},
+        {", format: \"value\").where(hour(value, \"UTC\") >= 0).emit(hit: 1)", "2026-03-05 2026-03-05T10:00",
+         "2026-03-05", "hit"},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct rig rig;
