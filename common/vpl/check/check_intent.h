@@ -28,5 +28,9 @@ struct expr *intent_function_result(const struct checker *c, const struct expr *
 /* Replaces a name by the upstream item or the earlier item that defines it, repeatedly. `at` is the place of `expr`. */
 struct expr *intent_definition(struct checker *c, struct place at, struct expr *expr);
 
+/* Reports E136 and returns true for a name such as `True` or `None`, unless the program has a field of that name. */
+bool check_foreign_literal(struct checker *c, const struct scope *scope, const struct expr *name);
+/* The same for `none` or `nil` in a checked `==`, `!=` or `in`. Elsewhere, a lowercase word is a plausible field. */
+void check_compared_literals(struct checker *c, const struct scope *scope, const struct expr *comparison);
 void check_wildcard_keys(struct checker *c, struct stream_decl *stream);
 void check_source_zones(struct checker *c, const struct stream_decl *stream); /* Checks the timer and the steps. */
