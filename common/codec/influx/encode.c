@@ -150,13 +150,14 @@ static bool repeats_key_tag(const struct writer *w, struct text name, const stru
 
 /* ---- Fields ---- */
 
-/* A line break becomes `\n`, because many receivers split lines before they parse quotes. */
+/* A line break becomes `\n` or `\r`, because many receivers split lines before they parse quotes. */
 static void put_quoted(const struct writer *w, struct text string)
 {
     text_append_char(w->out, '"');
     for (size_t i = 0; i < string.length; i++) {
-        if (influx_is_special(string.data[i], INFLUX_STRING_SPECIALS "\n")) text_append_char(w->out, '\\');
-        text_append_char(w->out, string.data[i] == '\n' ? 'n' : string.data[i]);
+        char c = string.data[i];
+        if (influx_is_special(c, INFLUX_STRING_SPECIALS "\n\r")) text_append_char(w->out, '\\');
+        text_append_char(w->out, c == '\n' ? 'n' : c == '\r' ? 'r' : c);
     }
     text_append_char(w->out, '"');
 }

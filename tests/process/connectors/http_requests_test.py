@@ -137,6 +137,28 @@ def test_batches_keep_their_order_and_are_split_when_too_large(scene, form, cont
     assert len({request.headers["idempotency-key"] for request in server.requests}) == len(server.requests)
 
 
+def test_line_break_in_a_value_adds_no_line_to_a_batch(scene):
+    server = start(scene, '.to(hook, payload: format("v,{}", v))', batch=100)
+    scene.publish([{"v": v} for v in ["a\nb", "a\r\nb", "a\rb", "a\u2028\x85b", "ü\t\\", "end\r\n"]])
+    wait_until(lambda: any(b"v,end" in request.body for request in server.accepted), what="the last output")
+    body = b"".join(request.body for request in server.accepted).decode()
+    assert body == "v,a\\nb\nv,a\\r\\nb\nv,a\\rb\nv,a\\u2028\\u0085b\nv,ü\t\\\nv,end\n"
+
+
+def test_text_without_a_batch_keeps_its_lines(scene):
+    server = start(scene, ".to(hook, payload: v)")
+    scene.publish({"v": "a\r\nb\n"})
+    wait_until(lambda: server.accepted, what="the request")
+    assert server.accepted[0].body == b"a\r\nb\n"
+
+
+def test_line_protocol_escapes_line_breaks_once(scene):
+    server = start(scene, '.to(hook, format: "influx", measurement: "m", fields: [v])', batch=100)
+    scene.publish({"v": "a\r\nm v=1"})
+    wait_until(lambda: server.accepted, what="the request")
+    assert server.accepted[0].body.rsplit(b" ", 1)[0] == rb'm v="a\r\nm v=1"'
+
+
 def test_parallel_requests_exceed_the_default_input_window(scene):
     all_in_flight = threading.Barrier(32)
     server = start(scene, respond=lambda request: all_in_flight.wait(30) * 0 + 200, parallel=32, timeout_ms=60000)

@@ -1,6 +1,7 @@
 /* The wire format of the HTTP sink. Event data reaches only the body and, percent-encoded, the path and query. */
 #include "worker/connectors/http/request.h"
 
+#include <ctype.h>
 #include <inttypes.h>
 
 #include "common/base/clock.h"
@@ -35,6 +36,21 @@ static void append_compact_json(struct text_builder *out, struct text json)
     out->length += scan_compact(json, end);
 }
 
+/* Appends text as one line. Every line break of Unicode is escaped, because receivers differ in where they split. */
+static void append_line(struct text_builder *out, struct text text)
+{
+    static const char *const breaks[][2] = {{"\n", "\\n"},        {"\r", "\\r"},           {"\f", "\\f"},
+                                            {"\v", "\\u000b"},    {"\xc2\x85", "\\u0085"}, {"\u2028", "\\u2028"},
+                                            {"\u2029", "\\u2029"}};
+    while (text.length > 0) {
+        size_t i = isprint((uint8_t)text.data[0]) ? ARRAY_COUNT(breaks) : 0;
+        while (i < ARRAY_COUNT(breaks) && !text_starts_with(text, breaks[i][0])) i++;
+        size_t length = i < ARRAY_COUNT(breaks) ? strlen(breaks[i][0]) : 1;
+        text_append(out, i < ARRAY_COUNT(breaks) ? text_of(breaks[i][1]) : text_slice(text.data, 1));
+        text = text_slice(text.data + length, text.length - length);
+    }
+}
+
 /* Writes the body and returns its content type. */
 static const char *write_body(struct sink_request *request, const struct request_context *context)
 {
@@ -44,11 +60,13 @@ static const char *write_body(struct sink_request *request, const struct request
          is_array = is_list && kind == PAYLOAD_JSON && !context->settings.sends_json_lines;
     text_builder_clear(&request->body);
     for (uint32_t i = batch->from; i < batch->to; i++) {
-        struct bytes bytes = member_at(request, context, i).payload;
-        struct text payload = text_slice((const char *)bytes.data, bytes.length);
+        struct outbox_item item = member_at(request, context, i);
+        struct text payload = text_slice((const char *)item.payload.data, item.payload.length);
         if (is_array) text_append_char(&request->body, i == batch->from ? '[' : ',');
         if (is_list && kind == PAYLOAD_JSON)
             append_compact_json(&request->body, payload);
+        else if (is_list && codec_encoder(item.traits.format) == NULL) /* An encoder has its own escapes. */
+            append_line(&request->body, codec_without_line_end(payload));
         else
             text_append(&request->body, payload);
         if (is_list && !is_array) text_append_char(&request->body, '\n');
