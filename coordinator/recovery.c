@@ -15,6 +15,7 @@
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/rng.h"
+#include "common/base/shell.h"
 #include "common/base/url.h"
 #include "coordinator/control/apply/apply.h"
 #include "coordinator/control/apply/new_cluster.h"
@@ -22,16 +23,13 @@
 #include "raft/replog.h"
 
 #define PEER_WAIT_MS 1500 /* Several times the interval at which a member reconnects to another. */
-#define SHELL_SAFE "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789+,-./:=@_"
 
 /* ---- Advice ---- */
 
 static void print_command(FILE *out, const char *data_dir)
 {
-    const char *quote = data_dir[strspn(data_dir, SHELL_SAFE)] == '\0' ? "" : "'";
-    fprintf(out, "  perun coordinator recover --data-dir %s", quote);
-    for (const char *at = data_dir; *at != '\0'; at++) fputs(*at == '\'' ? "'\\''" : (char[]){*at, '\0'}, out);
-    fprintf(out, "%s --accept-loss\n", quote);
+    OWNED(text_builder) quoted = {0};
+    fprintf(out, "  perun coordinator recover --data-dir %s --accept-loss\n", shell_append_word(&quoted, data_dir));
 }
 
 uint32_t coordinator_stored_id(const char *data_dir)

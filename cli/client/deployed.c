@@ -3,6 +3,7 @@
 
 #include "cli/core/input.h"
 #include "common/base/mem.h"
+#include "common/base/shell.h"
 #include "common/vpl/syntax/expand.h"
 #include "common/vpl/syntax/lexer.h"
 #include "common/vpl/syntax/secrets.h"
@@ -218,7 +219,7 @@ void deployed_refuse_duplicate(const struct deployed *deployed, const char *grou
                                const char *source)
 {
     for (size_t i = 0; i < deployed->count && rule->status == PART_PENDING; i++) {
-        OWNED(text_builder) fix = {0};
+        OWNED(text_builder) fix = {0}, path = {0};
         const struct deployed_pipeline *p = &deployed->items[i];
         bool is_identical = strcmp(source, p->source) == 0;
         if (p->is_claimed && (!is_identical || strcmp(p->group, group) == 0)) continue;
@@ -227,7 +228,7 @@ void deployed_refuse_duplicate(const struct deployed *deployed, const char *grou
             text_append_format(&fix,
                                "  To update it there, run: perun apply %s --group %s\n"
                                "  To keep updating it with its folder, put the file in a folder named %s\n",
-                               rule->path, p->rule_group, p->rule_group);
+                               shell_append_word(&path, rule->path), p->rule_group, p->rule_group);
         text_append_format(&fix, "  To move it to %s/%s without its state, first run: ", group, rule->name);
         deployed_append_delete_command(&fix, p);
         if (!is_identical) text_append_cstr(&fix, "\n  If it is a different rule, rename the file");

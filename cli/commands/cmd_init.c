@@ -11,6 +11,7 @@
 #include "cli/core/input.h"
 #include "cli/core/variables.h"
 #include "common/base/limits.h"
+#include "common/base/shell.h"
 #include "common/base/url.h"
 #include "common/json/value.h"
 
@@ -100,7 +101,9 @@ static int write_folder(const char *folder, const char *connectors, bool has_sec
     for (size_t i = 0; i < ARRAY_COUNT(files); i++)
         if (!write_file(folder, files[i])) return EXIT_FAILED;
     if (!write_file(folder, (struct starter_file){".gitignore", ".perun/\n", false})) return EXIT_FAILED;
-    printf("\nTest the rule: perun test %s\nRun it:        perun run %s --watch\n", folder, folder);
+    OWNED(text_builder) quoted = {0};
+    shell_append_word(&quoted, folder);
+    printf("\nTest the rule: perun test %s\nRun it:        perun run %s --watch\n", quoted.data, quoted.data);
     puts("Add your own:  see docs/getting-started/language.md");
     return EXIT_OK;
 }

@@ -16,6 +16,7 @@
 #include "common/base/mem.h"
 #include "common/base/service.h"
 #include "common/model/state_budget.h"
+#include "common/base/shell.h"
 #include "common/base/url.h"
 #include "common/net/api.h"
 #include "common/net/own_secrets.h"
@@ -55,13 +56,15 @@ static void site_free(struct site *site)
 static void print_banner(struct site *site)
 {
     const char *url = text_builder_cstr(&site->public_url);
+    OWNED(text_builder) quoted = {0};
     fprintf(stderr, "Dashboard: %s\n", url);
     if (site->is_cluster)
         fprintf(stderr, "Admin key: in %s/%s\n", site->machine.folder, machine_file_names[MACHINE_ADMIN_KEY]);
     else if (strcmp(url, DISCOVERY_DEFAULT_URL) != 0)
         fprintf(stderr, "For other commands: export PERUN_SERVER=%s\n", url);
     if (site->is_cluster && !discovery_register(site->state_dir.data))
-        fprintf(stderr, "For other commands: export PERUN_STATE_DIR=%s\n", site->state_dir.data);
+        fprintf(stderr, "For other commands: export PERUN_STATE_DIR=%s\n",
+                shell_append_word(&quoted, site->state_dir.data));
     if (!notifier_is_on(&site->notifier_urls))
         fputs("Notifications: off; to get a message when the site needs attention, add --notify URL\n", stderr);
     OWNED(text_builder) worker = {0}, coordinator = {0};

@@ -20,6 +20,7 @@
 #include "common/base/file.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/base/shell.h"
 #include "common/base/url.h"
 #include "common/net/api.h"
 #include "common/net/tls.h"
@@ -88,10 +89,11 @@ static bool use_join_file(struct run_machine *m, const struct run_machine_flags 
         return fail("cannot read the join file %s: %s", flags->join, text_builder_cstr(&why));
     const char *problem = join_file_parse(&invited, text_builder_view(&file));
     if (problem != NULL) return fail("%s %s; copy it again, or create one with 'perun invite'", flags->join, problem);
+    OWNED(text_builder) quoted = {0};
     struct stat status;
     if (stat(flags->join, &status) == 0 && (status.st_mode & S_IROTH) != 0)
         fprintf(stderr, "warning: every user can read %s, which gives full control of the site; run: chmod o= %s\n",
-                flags->join, flags->join);
+                flags->join, shell_append_word(&quoted, flags->join));
     bool is_foreign = m->is_new ? access(m->data_dir, F_OK) == 0
                                 : !text_equal(text_trim(text_of(invited.files[MACHINE_CA_CERT])),
                                               text_of(m->identity.files[MACHINE_CA_CERT]));
