@@ -45,7 +45,7 @@ static struct value parse_number(struct text text)
 static bool has_offset(struct text timestamp, int64_t ms)
 {
     int64_t other_ms;
-    return text_ends_with(timestamp, "UTC") || (clock_parse_time(timestamp, 1, &other_ms) == 0 && other_ms == ms);
+    return clock_parse_time(timestamp, 1, &other_ms) == 0 && other_ms == ms;
 }
 
 /* Mosquitto 2.0.11 writes a Z between the local time and its offset, as in 11:10:00Z+0100. */

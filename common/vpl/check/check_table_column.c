@@ -58,10 +58,18 @@ static bool picks_operand(const struct expr *expr)
     return expr->is_given && (expr->index == AGGREGATE_FIRST || expr->index == AGGREGATE_LAST);
 }
 
+/* Returns the initializer of a local variable, and otherwise `expr`. */
+static const struct expr *definition_of(const struct scope *scope, const struct expr *expr)
+{
+    bool is_local = expr->kind == EXPR_NAME && expr->resolved == RESOLVED_LOCAL;
+    const struct expr *value = is_local ? check_find_local(scope, expr->name)->value : NULL;
+    return value != NULL ? value : expr;
+}
+
 static struct table_column *column_of(const struct checker *c, const struct scope *scope, const struct expr *expr)
 {
     if (expr->kind == EXPR_ACCESS) return column_of_access(c, scope, expr);
-    if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_LOCAL) return check_find_local(scope, expr->name)->column;
+    if (definition_of(scope, expr) != expr) return definition_of(scope, expr)->column;
     if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_FIELD) return column_of_field(c, scope, expr->name);
     if (!picks_operand(expr) && expr->resolved != RESOLVED_EARLIER_ITEM) return NULL;
     for (uint32_t i = expr->kind == EXPR_IF; i < expr->operands.count; i++)
@@ -89,11 +97,11 @@ static bool calculates(const struct checker *c, const struct scope *scope, const
 }
 
 /* True if `expr` requires a time as operand `index`. */
-static bool reads_time(const struct expr *expr, uint32_t index)
+static bool reads_time(const struct scope *scope, const struct expr *expr, uint32_t index)
 {
     if (expr->kind == EXPR_CHAIN)
         return expr->links.items[0].opcode >= OP_EQUAL && expr->links.items[0].opcode <= OP_GREATER_EQUAL &&
-               is_builtin_call(expr->operands.items[1 - index], BUILTIN_DATE);
+               is_builtin_call(definition_of(scope, expr->operands.items[1 - index]), BUILTIN_DATE);
     return index == 0 && (is_builtin_call(expr, BUILTIN_TIMESTAMP) || is_builtin_call(expr, BUILTIN_HOUR) ||
                           is_builtin_call(expr, BUILTIN_WEEKDAY) || is_builtin_call(expr, BUILTIN_DATE) ||
                           is_builtin_call(expr, BUILTIN_FORMAT_TIME));
@@ -106,8 +114,9 @@ void check_trace_column(struct checker *c, const struct scope *scope, struct exp
     for (uint32_t i = 0; i < expr->operands.count; i++) {
         struct expr *operand = expr->operands.items[i];
         operand->is_calculated |= expr->kind == EXPR_CALL && calculates(c, scope, expr, i);
-        if (operand->column != NULL && operand->column->time_use == NULL && reads_time(expr, i))
-            operand->column->time_use = operand;
+        if (operand->column == NULL || !reads_time(scope, expr, i)) continue;
+        if (operand->column->time_use == NULL) operand->column->time_use = operand;
+        operand->column->is_date |= expr->kind == EXPR_CHAIN;
     }
 }
 
@@ -210,6 +219,8 @@ static void check_time_cell(struct checker *c, const struct table_decl *table, s
         problem = "is a spreadsheet's serial number, but the rule reads it as a time";
     else if (starts_like(cell, "%*4[0-9]%*1[-./ ]%*9[0-9A-Za-z]%*1[-./ ]%n") && clock_parse_time(cell, 0, &ms) != 0)
         problem = "is not an ISO date, but the rule reads it as a time";
+    else if (column->is_date && cell.length > strlen("2026-03-05") && clock_parse_time(cell, 0, &ms) == 0)
+        problem = "has a time of day, but the rule compares it with a date as text";
     if (problem != NULL) refuse(c, table, column, &column->time_use, cell, table->csv->reader.line, problem, TIME_FIX);
     if (problem != NULL) column->calculation = NULL;
 }

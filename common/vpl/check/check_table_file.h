@@ -9,6 +9,7 @@ struct table_column {
     /* The first use that requires numbers or sortable text, and the first that requires times. NULL if there is none,
      * or once it has been reported. */
     const struct expr *calculation, *time_use;
+    bool is_date; /* The cells are compared with the result of date(). */
     bool has_number; /* Among the rows that check_cells() has seen. */
     struct text string; /* The first string among those rows. Its line is 0 if there is none. */
     uint64_t string_line;

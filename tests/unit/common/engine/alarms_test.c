@@ -461,6 +461,26 @@ TEST(a_late_key_keeps_its_distance_until_a_long_silence)
 /* ---- Rows and the clock ---- */
 #define ROWS "stream T = Row.from(M, topic: \"row/+\")\n"
 #define LIMITED(params) KEYED ".lookup(T, id: topic(1)).alarm(" params ")"
+TEST(an_old_journal_sees_the_cells_of_a_table_typed_one_by_one)
+{
+    OWNED(twins) t = {.csv = "id;max\n1.1;1.250\n1.10;1.000\na;1.250\nb;0,5\n", .compile.was_accepted = true};
+    twins_open(&t, LIMITED("when: t > T.max"));
+    for (uint32_t i = 0; i < 2; i++) pipeline_set_legacy(t.pipelines[i], true);
+    EXPECT("a:raised@100 ", SEND, 100, "d/a", HOT);
+    EXPECT("1.1:raised@100 ", SEND, 100, "d/1.1", "{\"t\":1.1}");
+    for (uint32_t i = 0; i < 2; i++) pipeline_set_legacy(t.pipelines[i], false);
+    EXPECT("a:cleared@101 ", SEND, 101, "d/a", HOT);
+    EXPECT("1.1:cleared@101 ", SEND, 101, "d/1.1", "{\"t\":1100}");
+    EXPECT("1.10:raised@101 ", SEND, 101, "d/1.10", "{\"t\":1100}");
+}
+
+TEST(a_deployed_rule_keeps_the_numbers_of_a_column_that_is_now_refused)
+{
+    OWNED(twins) t = {.csv = "id;max\na;65,5\nb;80%\n", .compile.was_accepted = true};
+    twins_open(&t, LIMITED("when: t > T.max"));
+    EXPECT("a:raised@100 ", SEND, 100, "d/a", HOT);
+}
+
 TEST(an_edited_file_is_tested_against_the_held_readings)
 {
     OWNED(twins) t = {.csv = "id,max\na,95\nb,80\n"};
