@@ -18,7 +18,8 @@ enum fact { /* What a cell shows about its column. */
             GROUPS_IMPLY_COMMA = 1 << 7,
             HAS_PADDING = 1 << 8, /* A fraction such as that of 1.10, which ends with a zero but is not zero. */
             HAS_VARYING_DIGITS = 1 << 9, /* The fractions differ in length, so no number format has padded them. */
-            HAS_TWO_SPELLINGS = 1 << 10, /* Two cells such as 1.1 and 1.10 are the same number. */
+            HAS_LONG_INTEGER = 1 << 10, /* It exceeds 64 bits. Only this cell is a string, so that it keeps its digits. */
+    HAS_TWO_SPELLINGS = 1 << 11, /* Two cells such as 1.1 and 1.10 are the same number. */
 };
 
 struct numeral {
@@ -48,7 +49,6 @@ static const char *skip_groups(const char *at, const char *end)
     return at;
 }
 
-/* An integer beyond the range of an int stays a string, so that it keeps its digits. */
 static inline bool is_int(const char *digits, const char *end, bool is_negative)
 {
     struct text limit = is_negative ? TEXT("9223372036854775808") : TEXT("18446744073709551615");
@@ -71,7 +71,7 @@ static inline struct numeral parse_numeral(struct text cell)
     const char *end = cell.data + cell.length, *digits = cell.data + (*cell.data == '-');
     const char *first = skip_digits(digits, end), *at = first;
     if (at == digits || (*digits == '0' && at - digits > 1)) return text;
-    if (at == end) return is_int(digits, end, digits > cell.data) ? (struct numeral){0} : text;
+    if (at == end) return (struct numeral){.facts = is_int(digits, end, digits > cell.data) ? 0 : HAS_LONG_INTEGER};
     bool is_mark = *at == '.' || *at == ',';
     const char *group_end = skip_digits(at + 1, end);
     bool may_group = at - digits <= 3 && *digits != '0' && (!is_mark || group_end == at + 4);
@@ -191,7 +191,7 @@ static inline bool read_number(const struct csv_reader *reader, const struct csv
                                struct numeral *out)
 {
     *out = parse_numeral(cell);
-    if ((out->facts & (HAS_TEXT | (column->facts & HAS_GROUPS))) != 0 || column->is_text) return false;
+    if ((out->facts & (HAS_TEXT | HAS_LONG_INTEGER | (column->facts & HAS_GROUPS))) != 0 || column->is_text) return false;
     if ((out->facts & (MAYBE_POINT | MAYBE_COMMA)) != 0 && column->mark != '\0') {
         if (*out->mark != column->mark) *out = (struct numeral){.has_groups = true};
         return true;

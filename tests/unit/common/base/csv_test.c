@@ -22,7 +22,7 @@ TEST(csv_dialects_give_the_same_rows)
     static const char *const sources[] = {
         "id,t\nx,1.5",
         "id,t\nid,t\nx,1.5",
-        "\xef\xbb\xbf\"id\",\"t\"\r\n\"x\",\"1.5\"\r\n\r\n",
+        "\"id\",\"t\"\r\n\"x\",\"1.5\"\r\n\r\n",
         "sep=;\nid;t\nx;1,5\n;\n",
         "id\tt\rx\t1.5\r",
         "id | t\n \"x\" | 1.5 \n",

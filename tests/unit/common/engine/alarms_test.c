@@ -15,6 +15,7 @@
 struct twins {
     struct vpl_options compile;
     struct pipeline_options options;
+    bool is_legacy;
     const char *csv; /* The content of the table T. */
     struct vpl_file file;
     struct program *program;
@@ -147,6 +148,7 @@ static const char *common_output(struct twins *t)
 static const char *act(struct twins *t, struct action a)
 {
     if (!restore_twin(t)) return "the snapshot was refused";
+    for (uint32_t i = 0; i < 2; i++) pipeline_set_legacy(t->pipelines[i], t->is_legacy);
     for (uint32_t i = 0; i < 2; i++) apply(t->pipelines[i], a);
     return common_output(t);
 }
@@ -465,10 +467,10 @@ TEST(an_old_journal_sees_the_cells_of_a_table_typed_one_by_one)
 {
     OWNED(twins) t = {.csv = "id;max\n1.1;1.250\n1.10;1.000\na;1.250\nb;0,5\n", .compile.was_accepted = true};
     twins_open(&t, LIMITED("when: t > T.max"));
-    for (uint32_t i = 0; i < 2; i++) pipeline_set_legacy(t.pipelines[i], true);
+    t.is_legacy = true;
     EXPECT("a:raised@100 ", SEND, 100, "d/a", HOT);
     EXPECT("1.1:raised@100 ", SEND, 100, "d/1.1", "{\"t\":1.1}");
-    for (uint32_t i = 0; i < 2; i++) pipeline_set_legacy(t.pipelines[i], false);
+    t.is_legacy = false;
     EXPECT("a:cleared@101 ", SEND, 101, "d/a", HOT);
     EXPECT("1.1:cleared@101 ", SEND, 101, "d/1.1", "{\"t\":1100}");
     EXPECT("1.10:raised@101 ", SEND, 101, "d/1.10", "{\"t\":1100}");
