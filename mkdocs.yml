@@ -93,6 +93,7 @@ nav:
           - reference/api/worker-api.md
       - reference/cli.md
       - reference/options.md
+      - reference/files.md
       - reference/conditions.md
       - reference/metrics.md
       - reference/log-events.md

@@ -237,7 +237,7 @@ static int read_config(const char *path)
 {
     OWNED(text_builder) source = {0};
     struct json_error why = {.line = 1, .column = 1};
-    if (input_read(path, INPUT_BYTES_MAX, &source) != 0) return EXIT_USAGE;
+    if (input_read_bytes(path, INPUT_BYTES_MAX, &source) != 0) return EXIT_USAGE;
     int rc = documents_each(text_builder_view(&source), add_config, NULL, &why);
     if (rc != 0)
         fprintf(stderr, "perun: config file %s:%u:%u: %s\n", path, why.line, why.column,

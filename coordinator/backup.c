@@ -247,6 +247,23 @@ static int read_state(const struct backup *backup, struct bytes state, struct te
     return 0;
 }
 
+/* Sets backup->key. `typed` is the first line of a passphrase file. A byte order mark and surrounding whitespace are
+ * not part of the passphrase, but version 0.6.0 encrypted with the line as it was, so those forms are tried too. */
+static bool decrypt(struct backup *backup, const char *typed, struct text line, struct bytes body,
+                    struct bytes_buffer *plain)
+{
+    OWNED(text_builder) marked = {0};
+    text_append_format(&marked, "\xef\xbb\xbf%.*s", TEXT_ARGS(text_trim(text_without_mark(text_of(typed)))));
+    const char *const forms[] = {text_without_mark(text_builder_view(&marked)).data, typed, marked.data};
+    for (size_t i = 0; i < ARRAY_COUNT(forms); i++) {
+        if (i > 0 && strcmp(forms[i], forms[i - 1]) == 0) continue;
+        plain->length = 0;
+        backup->key = archive_derive_key(forms[i], backup->header.salt);
+        if (archive_decrypt(backup->key, bytes_of(line.data, line.length), body, plain)) return true;
+    }
+    return false;
+}
+
 static int read_configuration(struct backup *backup, struct bytes file, const char *passphrase,
                               struct text_builder *why)
 {
@@ -264,9 +281,7 @@ static int read_configuration(struct backup *backup, struct bytes file, const ch
     }
     if (header->format < CONTROL_FORMAT_OLDEST) return refuse_obsolete(header->format, why);
     if (header->salt != NULL && passphrase == NULL) return 0;
-    if (header->salt != NULL) backup->key = archive_derive_key(passphrase, header->salt);
-    bool is_readable =
-        header->salt == NULL || archive_decrypt(backup->key, bytes_of(line.data, line.length), body, &plain);
+    bool is_readable = header->salt == NULL || decrypt(backup, passphrase, line, body, &plain);
     backup->control = control_new();
     if (!is_readable)
         rc = refuse(ERR_REFUSED, why, "the backup was encrypted with a different passphrase");

@@ -97,7 +97,12 @@ static int make_file(const char *path, struct text_builder *why)
 
 static int parse(struct cluster_secret *out, struct text content, const char *path, struct text_builder *why)
 {
-    struct text line;
+    struct text line, first, rest;
+    (void)text_cut(content, '\n', &first, &rest);
+    if (text_accept_file(&content) != 0) {
+        text_append_format(why, "--cluster-secret-file: %s: " TEXT_ENCODING_ERROR, path);
+        return ERR_INVALID;
+    }
     for (bool has_more = true; has_more;) {
         has_more = text_cut(content, '\n', &line, &content);
         line = text_trim(line);
@@ -112,6 +117,10 @@ static int parse(struct cluster_secret *out, struct text content, const char *pa
         }
         add_secret(out, line);
     }
+    /* In a rolling upgrade, peers of version 0.6.0 use the byte order mark as part of the secret. */
+    first = text_trim(first);
+    if (text_without_mark(first).length < first.length && first.length >= CLUSTER_SECRET_BYTES_MIN)
+        add_secret(out, first);
     if (out->raft.count > 0) return 0;
     text_append_format(
         why, "%s is empty. Copy the secret from another coordinator, or delete the file if there is none", path);

@@ -104,7 +104,7 @@ static void make_raft_address(struct node_config *config)
 static int read_key_file(const char *path, uint64_t *file_hash, struct auth_keys *keys, struct text_builder *why)
 {
     OWNED(text_builder) file = {0}, cause = {0};
-    int rc = file_load(path, KEY_FILE_BYTES_MAX, &file, &cause);
+    int rc = file_load_text(path, KEY_FILE_BYTES_MAX, &file, &cause);
     uint64_t hash = text_hash(BYTES_HASH_SEED, text_builder_view(rc == 0 ? &file : &cause));
     if (rc != 0)
         text_append_format(why, "--api-keys: the key file '%s' cannot be read: %s", path, text_builder_cstr(&cause));
@@ -204,9 +204,8 @@ static int check_log(const struct coordinator_options *o, struct text_builder *w
     return ERR_INVALID;
 }
 
-static int read_tls(struct node_config *config, struct text_builder *why)
+static struct tls_options tls_options_of(const struct coordinator_options *o)
 {
-    const struct coordinator_options *o = config->options;
     struct tls_options tls = {.cert = o->tls_cert,
                               .key = o->tls_key,
                               .ca_cert = o->tls_ca_cert,
@@ -214,6 +213,12 @@ static int read_tls(struct node_config *config, struct text_builder *why)
                               .client_key = o->tls_client_key,
                               .client_auth = o->tls_client_auth};
     if (tls.client_auth == NULL && tls.cert != NULL && tls.ca_cert != NULL) tls.client_auth = "required";
+    return tls;
+}
+
+static int read_tls(struct node_config *config, struct text_builder *why)
+{
+    struct tls_options tls = tls_options_of(config->options);
     return tls_options_resolve(&config->tls, &tls, why);
 }
 
@@ -225,14 +230,10 @@ int coordinator_check_connector(const struct json *definition, struct text_build
 int coordinator_check_credentials(const struct coordinator_options *options, struct text_builder *why)
 {
     OWNED(node_config) config = {.options = options};
-    struct tls_context *context = NULL;
+    struct tls_options tls = tls_options_of(options);
     int rc = read_tls(&config, why);
     if (rc == 0) rc = node_config_read_keys(options, &config.key_file_hash, &config.keys, why);
-    if (rc != 0 || options->tls_cert == NULL) return rc;
-    rc = tls_context_open(&context, TLS_SERVER, &config.tls.server);
-    if (rc != 0) text_append_format(why, "cannot use certificate %s, its key or its CA", options->tls_cert);
-    tls_context_close(context);
-    return rc;
+    return rc != 0 ? rc : tls_options_try_files(&tls, why);
 }
 
 char *node_config_url(const struct coordinator_options *options, unsigned port)

@@ -47,7 +47,11 @@ static void append_masked(struct text_builder *out, const char *type, const stru
 {
     OWNED(text_builder) json = {0};
     struct text text;
-    append_json(&json, param);
+    double number;
+    if (connector_param_is_numeric(text_of(type), text_of(json_key(param))) && json_as_f64(param, &number) == 0)
+        json_put_f64(&(struct json_writer){.out = &json}, number);
+    else
+        append_json(&json, param);
     if (json_as_text(param, &text) != 0) text = text_builder_view(&json);
     connector_param_append_masked(out, text_of(type), text_of(json_key(param)), text);
 }

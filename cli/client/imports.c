@@ -56,6 +56,7 @@ static int append_file(const struct combiner *c, const char *path, const char *n
     OWNED(text_builder) source = {0};
     int rc = input_read(path, INPUT_BYTES_MAX, &source);
     if (rc != 0) return rc;
+    input_convert_lone_cr(&source);
     const char *text = text_builder_cstr(&source);
     struct front front = {.source = text_slice(text, source.length), .options = &(struct vpl_options){0}};
     struct tokens tokens = lexer_run(&front);

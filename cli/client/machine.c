@@ -146,7 +146,7 @@ static int load_file(char **out, const char *folder, const char *name, struct te
 {
     OWNED(text_builder) content = {0}, cause = {0};
     char *path = machine_path(folder, name);
-    int rc = file_load(path, LIMIT_CREDENTIAL_FILE_BYTES_MAX, &content, &cause);
+    int rc = file_load_text(path, LIMIT_CREDENTIAL_FILE_BYTES_MAX, &content, &cause);
     struct text trimmed = text_trim(text_builder_view(&content));
     bool is_read = rc == 0 && trimmed.length > 0;
     if (is_read)

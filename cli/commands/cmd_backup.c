@@ -42,15 +42,16 @@ static const struct option restore_rows[] = {
                "be empty or not exist") OPTION_ROW(struct read_options, passphrase_file, "passphrase-file", TEXT, NULL,
                                                    "file containing the passphrase of an encrypted backup")};
 
-/* Reads the first line of the file into *out, which the caller frees. Does nothing if `path` is NULL. Prints an error
- * and returns false if the file cannot be read. */
-static bool read_passphrase(const char *path, char **out)
+/* Reads the first line of the file into *out, which the caller frees. For an existing backup, the line keeps all its
+ * bytes. Does nothing if `path` is NULL. Prints an error and returns false if the file cannot be read. */
+static bool read_passphrase(const char *path, bool is_new, char **out)
 {
     OWNED(text_builder) content = {0};
     struct text line, rest;
     if (path == NULL) return true;
-    if (input_read(path, INPUT_BYTES_MAX, &content) != 0) return false;
+    if ((is_new ? input_read : input_read_bytes)(path, INPUT_BYTES_MAX, &content) != 0) return false;
     (void)text_cut(text_builder_view(&content), '\n', &line, &rest);
+    if (is_new) line = text_trim(line);
     *out = mem_strndup(line.data, line.length);
     return true;
 }
@@ -165,9 +166,12 @@ static int run(const struct read_options *options, const char *path)
     OWNED(text_builder) text = {0};
     struct json *summary = NULL;
     char *passphrase = NULL;
-    FILE *file = read_passphrase(options->passphrase_file, &passphrase) ? open_seekable(path) : NULL;
+    FILE *file = read_passphrase(options->passphrase_file, false, &passphrase) ? open_seekable(path) : NULL;
     bool ok = file != NULL && read_backup(path, file, passphrase, options->data_dir, &text, &summary);
     if (file != NULL) fclose(file);
+    if (!ok && passphrase != NULL && (strlen(passphrase) < 2 || !text_is_utf8(text_of(passphrase))))
+        fprintf(stderr, "perun: %s does not start with a passphrase in UTF-8; " TEXT_ENCODING_FIX "\n",
+                options->passphrase_file);
     if (ok && options->output != NULL && strcmp(options->output, "json") == 0)
         printf("%s\n", text_builder_cstr(&text));
     else if (ok)
@@ -348,7 +352,7 @@ static int save(struct client *client, char *const *arguments)
         return EXIT_FAILED;
     }
     progress_begin(&s.progress, true);
-    int exit_code = read_passphrase(options->passphrase_file, &s.passphrase) ? create_file(&s) : EXIT_FAILED;
+    int exit_code = read_passphrase(options->passphrase_file, true, &s.passphrase) ? create_file(&s) : EXIT_FAILED;
     if (exit_code == EXIT_OK) exit_code = write_complete_backup(&s);
     if (exit_code == EXIT_OK)
         exit_code =

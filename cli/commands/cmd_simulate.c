@@ -58,7 +58,7 @@ static int simulate_instance(struct simulate_options options, struct client *cli
 static bool spool_to_stdin(const char *path)
 {
     OWNED(text_builder) events = {0};
-    if (input_read(path, INPUT_BYTES_MAX, &events) != 0) return false;
+    if (input_read_bytes(path, INPUT_BYTES_MAX, &events) != 0) return false;
     FILE *copy = tmpfile();
     bool ok = copy != NULL && fwrite(text_builder_cstr(&events), 1, events.length, copy) == events.length &&
               fflush(copy) == 0 && dup2(fileno(copy), STDIN_FILENO) >= 0;
@@ -116,7 +116,7 @@ static int simulate_history(struct simulate_options options, struct client *clie
 /* ---- Choosing the pipeline ---- */
 static bool is_program_file(const char *argument)
 {
-    return argument != NULL && (text_ends_with(text_of(argument), ".vpl") || strcmp(argument, "-") == 0);
+    return argument != NULL && (input_has_extension(argument, ".vpl") || strcmp(argument, "-") == 0);
 }
 
 /* Appends the name of the pipeline that runs an earlier version of the rule file. */
@@ -229,7 +229,7 @@ static char *read_start(const char *path)
     if (file == NULL) return NULL;
     char line[1024], start[64] = "";
     while (fgets(line, sizeof line, file) != NULL && line[0] != '\0') {
-        struct text text = text_trim(text_of(line + (text_starts_with(text_of(line), "\xef\xbb\xbf") ? 3 : 0)));
+        struct text text = text_trim(text_without_mark(text_of(line)));
         if (text.length > 0 && !text_starts_with(text, "#") && !text_starts_with(text, "//")) break;
         const char *flag = text_starts_with(text, SIMULATE_FLAGS_PREFIX) ? strstr(line, " --start") : NULL;
         if (flag != NULL && sscanf(flag, " --start%*[ =\"']%63[^ \"'\t\r\n]", start) == 1) break;

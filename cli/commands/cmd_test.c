@@ -79,7 +79,7 @@ static void add_test(struct tests *tests, char *program, const char *events)
     tests->items[tests->count++] =
         (struct test){.program = program,
                       .events = events == NULL ? NULL : mem_strdup(events),
-                      .expected = events == NULL ? NULL : with_suffix(without_extension(events), ".out")};
+                      .expected = events == NULL ? NULL : input_with_extension(without_extension(events), ".out")};
 }
 /* Returns the path of the program for an events file, or NULL if there is none. For hot.night.evt, tries hot.night.vpl
  * and then hot.vpl. The caller frees the result. */
@@ -87,7 +87,7 @@ static char *find_program(const char *events)
 {
     struct text stem = without_extension(events);
     while (stem.length > 0 && stem.data[stem.length - 1] != '/') {
-        char *program = with_suffix(stem, ".vpl");
+        char *program = input_with_extension(stem, ".vpl");
         if (exists(program)) return program;
         free(program);
         do stem.length--;
@@ -99,7 +99,7 @@ static char *find_program(const char *events)
 static bool is_site_events(const char *path)
 {
     const char *slash = strrchr(path, '/');
-    if (!text_starts_with(text_of(slash == NULL ? path : slash + 1), "site.") || !text_ends_with(text_of(path), ".evt"))
+    if (!text_starts_with(text_of(slash == NULL ? path : slash + 1), "site.") || !input_has_extension(path, ".evt"))
         return false;
     char *program = find_program(path);
     bool is_site = program == NULL;
@@ -139,7 +139,7 @@ static bool add_program_tests(struct tests *tests, const char *program, struct d
                     base_name = text_slice(stem.data + directory.length, stem.length - directory.length);
         bool is_candidate = name.length > base_name.length &&
                             text_equal(text_slice(name.data, base_name.length), base_name) &&
-                            text_ends_with(name, ".evt");
+                            input_has_extension(name.data, ".evt");
         if (!is_candidate) continue;
         char *events = with_suffix(directory, names[i]->d_name), *owner = find_program(events);
         if (owner != NULL && strcmp(owner, program) == 0) add_test(tests, mem_strdup(program), events);
@@ -162,7 +162,7 @@ static void find_in_directory(struct tests *tests, const char *directory)
                            strcmp(directory, ".") == 0 || text_ends_with(text_of(directory), "/") ? "" : "/",
                            names[i]->d_name);
         const char *at = text_builder_cstr(&path);
-        bool is_program = text_ends_with(text_of(at), ".vpl");
+        bool is_program = input_has_extension(at, ".vpl");
         if (is_program && !add_program_tests(tests, at, names, count))
             add_test(tests, mem_strdup(at), NULL);
         else if (is_site_events(at))
@@ -193,9 +193,9 @@ static void find_tests(struct tests *tests, const char *path)
         tests->is_incomplete = true;
     } else if (S_ISDIR(info.st_mode)) {
         find_in_directory(tests, path);
-    } else if (text_ends_with(text_of(path), ".vpl")) {
+    } else if (input_has_extension(path, ".vpl")) {
         find_program_tests(tests, path);
-    } else if (text_ends_with(text_of(path), ".evt") && (program = find_program(path)) != NULL) {
+    } else if (input_has_extension(path, ".evt") && (program = find_program(path)) != NULL) {
         add_test(tests, program, path);
     } else if (is_site_events(path)) {
         add_site_test(tests, path);
@@ -225,9 +225,9 @@ static void add_arguments(struct arguments *to, struct text words)
 static void add_flags_from_events(struct arguments *to, const char *path)
 {
     OWNED(text_builder) events = {0};
-    if (input_read(path, INPUT_BYTES_MAX, &events) != 0) return;
-    struct text line, rest = text_builder_view(&events);
-    if (text_starts_with(rest, "\xef\xbb\xbf")) rest = text_slice(rest.data + 3, rest.length - 3);
+    if (input_read_bytes(path, INPUT_BYTES_MAX, &events) != 0) return;
+    input_convert_lone_cr(&events);
+    struct text line, rest = text_without_mark(text_builder_view(&events));
     while (rest.length > 0) {
         (void)text_cut(rest, '\n', &line, &rest);
         bool is_comment = text_trim(line).length == 0 || text_starts_with(line, "#") || text_starts_with(line, "//");
@@ -344,14 +344,20 @@ static void normalize_line_endings(struct text_builder *text)
  * differ. */
 static bool compare_output(struct test *test, struct text actual, struct text messages, bool is_update)
 {
-    OWNED(text_builder) expected = {0};
+    OWNED(text_builder) expected = {0}, why = {0};
     bool has_expected = test->events != NULL && exists(test->expected);
     if (test->events == NULL) return false;
-    if (has_expected && !is_update && input_read(test->expected, INPUT_BYTES_MAX, &expected) != 0) {
+    if (has_expected && !is_update && input_read_bytes(test->expected, INPUT_BYTES_MAX, &expected) != 0) {
         text_append_format(&test->failure, "  cannot read %s\n", test->expected);
         return false;
     }
     normalize_line_endings(&expected);
+    /* The expected output of a raw sink can contain any bytes. */
+    if (has_expected && !is_update && text_equal(text_builder_view(&expected), actual)) return false;
+    if (file_accept_text(&expected, &why) != 0 && text_is_utf8_without_nul(actual)) {
+        text_append_format(&test->failure, "  cannot read %s: %s\n", test->expected, why.data);
+        return false;
+    }
     if (has_expected && !is_update && text_equal(text_builder_view(&expected), actual)) return false;
     if (is_update) {
         write_expected(test, actual);

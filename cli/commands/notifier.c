@@ -38,7 +38,7 @@ static bool resolve(struct notifier_url *out, const char *value, const char *sec
         if (secrets_dir != NULL && name[0] != '/') text_append_format(&path, "%s/", secrets_dir);
         text_append_cstr(&path, name);
         out->file = text_builder_take(&path);
-        if (file_load(out->file, LIMIT_CREDENTIAL_FILE_BYTES_MAX, &content, &cause) != 0 ||
+        if (file_load_text(out->file, LIMIT_CREDENTIAL_FILE_BYTES_MAX, &content, &cause) != 0 ||
             text_trim(text_builder_view(&content)).length == 0)
             text_append_format(why, "cannot use the file %s: %s",
                                strstr(name, "://") == NULL ? out->file : "after file:",

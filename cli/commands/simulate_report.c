@@ -17,6 +17,8 @@ static void print_discarded(const struct simulation *s, const char *outcome, con
     fprintf(stderr, "%s: %" PRIu64 ", first at %s %" PRIu64 ": %.*s (use -v to list all)\n", outcome, discarded->count,
             simulation_counts_lines(s) ? "line" : "event", discarded->first,
             TEXT_ARGS(text_builder_view(&discarded->reason)));
+    if (text_is(text_builder_view(&discarded->reason), "invalid UTF-8") && s->options->events != NULL)
+        fprintf(stderr, "if %s is in another encoding, " TEXT_ENCODING_FIX "\n", s->options->events);
 }
 
 static void print_time_problems(const struct simulation *s)

@@ -1,6 +1,7 @@
 /* Reads input files and resolves relative paths. */
 #include "cli/core/input.h"
 
+#include <ctype.h>
 #include <fcntl.h>
 #include <stdio.h>
 #include <sys/stat.h>
@@ -8,7 +9,7 @@
 
 #include "common/base/mem.h"
 
-int input_read(const char *path, size_t bytes_max, struct text_builder *out)
+int input_read_bytes(const char *path, size_t bytes_max, struct text_builder *out)
 {
     OWNED(text_builder) why = {0};
     struct stat status;
@@ -18,6 +19,40 @@ int input_read(const char *path, size_t bytes_max, struct text_builder *out)
         file_read(strcmp(path, "-") == 0 ? dup(STDIN_FILENO) : open(path, O_RDONLY | O_CLOEXEC), bytes_max, out, &why);
     if (rc != 0) fprintf(stderr, "perun: cannot read %s: %s\n", path, text_builder_cstr(&why));
     return rc;
+}
+
+int input_read(const char *path, size_t bytes_max, struct text_builder *out)
+{
+    OWNED(text_builder) why = {0};
+    int rc = input_read_bytes(path, bytes_max, out);
+    if (rc == 0 && (rc = file_accept_text(out, &why)) != 0)
+        fprintf(stderr, "perun: cannot read %s: %s\n", path, why.data);
+    return rc;
+}
+
+void input_convert_lone_cr(struct text_builder *content)
+{
+    if (content->length == 0 || memchr(content->data, '\n', content->length) != NULL) return;
+    for (size_t i = 0; i < content->length; i++)
+        if (content->data[i] == '\r') content->data[i] = '\n';
+}
+
+bool input_has_extension(const char *path, const char *extension)
+{
+    const char *dot = strrchr(path, '.');
+    return dot != NULL && strcasecmp(dot, extension) == 0;
+}
+
+char *input_with_extension(struct text stem, const char *extension)
+{
+    struct text_builder path = {0};
+    size_t letters = strlen(extension) - 1;
+    text_append_format(&path, "%.*s%s", TEXT_ARGS(stem), extension);
+    /* Each bit of `upper` selects the case of one letter. The last round restores the given spelling. */
+    for (unsigned upper = 1; upper <= 1u << letters && access(path.data, F_OK) != 0; upper++)
+        for (size_t i = 1; i <= letters; i++)
+            path.data[stem.length + i] = (char)((upper >> (i - 1) & 1) != 0 ? toupper(extension[i]) : extension[i]);
+    return text_builder_take(&path);
 }
 
 int input_check_regular(const char *path)

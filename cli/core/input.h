@@ -6,9 +6,19 @@
 
 #define INPUT_BYTES_MAX (64u << 20) /* Maximum size of an input file that is read into memory. */
 
-/* Appends the raw contents of a file to *out. The path "-" means stdin. On failure, prints a message and returns an
- * error code. The caller frees *out in either case. */
+/* Reads a text file into *out, which must be empty. Drops a byte order mark, and refuses encodings other than UTF-8.
+ * The path "-" means stdin. On failure, prints a message and returns an error code. The caller frees *out in either
+ * case. */
 MUST_CHECK int input_read(const char *path, size_t bytes_max, struct text_builder *out);
+/* Like input_read, but keeps all bytes. For content whose parser checks the encoding. */
+MUST_CHECK int input_read_bytes(const char *path, size_t bytes_max, struct text_builder *out);
+/* Converts the line endings of a program or events file that has only CR. It would otherwise be one line or comment. */
+void input_convert_lone_cr(struct text_builder *content);
+/* Compares the end of `path` with an extension such as ".vpl", in any letter case. */
+bool input_has_extension(const char *path, const char *extension);
+/* Returns the path of the file that has this stem and, in any letter case, this short extension. If there is none,
+ * returns the path with the extension as given. The caller frees the result. */
+char *input_with_extension(struct text stem, const char *extension);
 /* Prints a message and returns ERR_INVALID for a pipe, device or directory. Call it for paths that a file contains.
  * Only the command line may name a pipe. */
 MUST_CHECK int input_check_regular(const char *path);

@@ -178,7 +178,8 @@ static int on_document(void *arg, const struct json *root)
             return ERR_REFUSED;
     }
     json_end_object(&w);
-    int rc = json_parse_trusted(&expanded, text_builder_view(&text));
+    int rc =
+        json_parse(&expanded, text_builder_view(&text), &(struct json_error){0}); /* Keeps the spelling of numbers. */
     if (rc == 0) rc = v->visit(v->arg, expanded);
     json_free(expanded);
     return rc;

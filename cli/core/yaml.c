@@ -13,6 +13,7 @@ struct converter {
     struct json_writer w;
     struct json_error *why;
     uint32_t depth;
+    bool is_in_text_field;
 };
 
 static bool fail(struct converter *r, yaml_mark_t at, const char *message)
@@ -32,21 +33,39 @@ static struct text text_of_scalar(const yaml_event_t *event)
     return text_slice((const char *)event->data.scalar.value, event->data.scalar.length);
 }
 
-static void put_scalar(struct converter *r, const yaml_event_t *event)
+/* True for the fields of a spec that hold only strings. The coordinator converts the `params` of a connector itself. */
+static bool is_text_field(struct text key)
 {
-    struct text text = text_of_scalar(event);
-    bool is_plain = event->data.scalar.style == YAML_PLAIN_SCALAR_STYLE;
+    static const char *const fields[] = {
+        "name",          "description", "rule",          "source_file", "worker_affinity", "worker_selector",
+        "partition_key", "feed",        "from_pipeline", "to_pipeline", "event_types",     "dead_letter"};
+    for (size_t i = 0; i < ARRAY_COUNT(fields); i++)
+        if (text_is(key, fields[i])) return true;
+    return false;
+}
+
+static bool put_scalar(struct converter *r, const yaml_event_t *event)
+{
+    struct text text = text_of_scalar(event), tag = text_of((const char *)event->data.scalar.tag);
+    bool is_plain = event->data.scalar.style == YAML_PLAIN_SCALAR_STYLE && !text_is(tag, YAML_STR_TAG);
     struct scan_value number;
+    /* An unquoted password such as !abc or &abc is a tag or an anchor, and would be lost. */
+    if (text_starts_with(tag, "!") ||
+        (is_plain && text.length == 0 && (tag.length > 0 || event->data.scalar.anchor != NULL)))
+        return fail(r, event->start_mark,
+                    "tags and anchors are not supported; put a value that starts with ! or & in quotes");
     if (!is_plain)
         json_put_text(&r->w, text);
     else if (text.length == 0 || text_is(text, "null") || text_is(text, "~"))
         json_put_null(&r->w);
-    else if (text_is(text, "true") || text_is(text, "false"))
+    else if (!r->is_in_text_field && (text_is(text, "true") || text_is(text, "false")))
         json_put_bool(&r->w, text_is(text, "true"));
-    else if (scan_document(text, &number) == SCAN_OK && number.kind == SCAN_NUMBER)
+    else if (!r->is_in_text_field && scan_document(text, &number) == SCAN_OK && number.kind == SCAN_NUMBER &&
+             text_parse_f64(text, &(double){0}) == 0)
         json_put_raw(&r->w, text);
     else
         json_put_text(&r->w, text);
+    return true;
 }
 
 static bool put_value(struct converter *r, yaml_event_t *event);
@@ -54,13 +73,14 @@ static bool put_value(struct converter *r, yaml_event_t *event);
 /* Converts the elements of a sequence or the key-value pairs of a mapping, up to the closing event `end`. */
 static bool put_elements(struct converter *r, yaml_event_type_t end)
 {
-    for (;;) {
+    for (bool is_in_text_field = r->is_in_text_field;; r->is_in_text_field = is_in_text_field) {
         yaml_event_t event;
         if (!next_event(r, &event)) return false;
         bool is_end = event.type == end, is_key = end == YAML_MAPPING_END_EVENT && !is_end, ok = true;
         if (is_key) {
             ok = event.type == YAML_SCALAR_EVENT || fail(r, event.start_mark, "a key must be a string");
             if (ok) json_put_key(&r->w, (const char *)event.data.scalar.value);
+            r->is_in_text_field |= ok && is_text_field(text_of_scalar(&event));
             yaml_event_delete(&event);
             if (!ok || !next_event(r, &event)) return false;
         }
@@ -76,7 +96,7 @@ static bool put_value(struct converter *r, yaml_event_t *event)
     if (r->depth == LIMIT_JSON_DEPTH_MAX) return fail(r, event->start_mark, "the document is nested too deeply");
     r->depth++;
     if (event->type == YAML_SCALAR_EVENT) {
-        put_scalar(r, event);
+        ok = put_scalar(r, event);
     } else if (event->type == YAML_SEQUENCE_START_EVENT) {
         json_begin_array(&r->w);
         ok = put_elements(r, YAML_SEQUENCE_END_EVENT);
@@ -131,9 +151,22 @@ static int visit_yaml(struct text source, int (*visit)(void *arg, const struct j
 int documents_each(struct text source, int (*visit)(void *arg, const struct json *document), void *arg,
                    struct json_error *why)
 {
+    /* libyaml reads UTF-16 with a byte order mark. The mark of UTF-32 starts with the same bytes. */
+    bool is_utf16 = text_starts_with(source, "\xfe\xff") ||
+                    (text_starts_with(source, "\xff\xfe") && source.length > 2 && source.data[2] != '\0');
+    uint32_t line = is_utf16 ? 0 : (uint32_t)text_accept_file(&source);
+    if (line != 0) {
+        *why = (struct json_error){.line = line, .column = 1, .message = TEXT_ENCODING_ERROR};
+        return ERR_INVALID;
+    }
     struct text text = text_trim(source);
     bool is_json = text.length == 0 || *text.data == '{' || *text.data == '[';
     return is_json ? visit_json(source, visit, arg, why) : visit_yaml(source, visit, arg, why);
+}
+
+bool documents_may_contain(const struct text_builder *source, const char *word)
+{
+    return text_is_wide(text_builder_view(source)) || strstr(text_builder_cstr(source), word) != NULL;
 }
 
 /* ---- Writing ---- */

@@ -9,6 +9,7 @@
 #include "cli/client/folders.h"
 #include "cli/core/input.h"
 #include "cli/core/variables.h"
+#include "cli/core/yaml.h"
 #include "common/base/mem.h"
 #include "common/catalog/broker_traits.h"
 #include "coordinator/node.h"
@@ -72,8 +73,7 @@ static bool is_folder(const char *path)
 static bool read_spec_file(const char *path, struct text_builder *source)
 {
     OWNED(text_builder) ignored = {0};
-    return file_load(path, INPUT_BYTES_MAX, source, &ignored) == 0 &&
-           strstr(text_builder_cstr(source), "connector_type") != NULL;
+    return file_load(path, INPUT_BYTES_MAX, source, &ignored) == 0 && documents_may_contain(source, "connector_type");
 }
 
 struct folder_check {
@@ -140,7 +140,8 @@ static int load_from_path(struct known_connectors *known, const char *path)
 {
     OWNED(text_builder) source = {0};
     if (is_folder(path)) return load_from_folder(known, path);
-    if (input_read(path, INPUT_BYTES_MAX, &source) != 0 || add_file(known, path, text_builder_view(&source)) != EXIT_OK)
+    if (input_read_bytes(path, INPUT_BYTES_MAX, &source) != 0 ||
+        add_file(known, path, text_builder_view(&source)) != EXIT_OK)
         return EXIT_FAILED;
     if (known->has_list) return EXIT_OK;
     fprintf(stderr, "perun: %s: expected {\"connectors\":[...]}, as written by `perun get connectors -o json`\n", path);

@@ -7,6 +7,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "cli/core/input.h"
 #include "common/base/limits.h"
 #include "common/json/validate.h"
 
@@ -53,6 +54,20 @@ static void skip_rest_of_line(struct lines *lines)
     lines->skipped_bytes = 0;
 }
 
+/* Drops a byte order mark. Refuses UTF-16 and UTF-32 only, because a recorded payload can contain any bytes. */
+static int accept_start(struct lines *lines)
+{
+    struct text start = text_builder_view(&lines->buffer);
+    size_t mark_bytes = start.length - text_without_mark(start).length;
+    drop(&lines->buffer, mark_bytes);
+    lines->bytes_read -= mark_bytes;
+    if (lines->bytes_total > mark_bytes) lines->bytes_total -= mark_bytes;
+    if (lines->is_at_end) input_convert_lone_cr(&lines->buffer);
+    if (mark_bytes > 0 || !text_is_wide(start)) return 0;
+    fprintf(stderr, "perun: cannot read %s: " TEXT_ENCODING_ERROR "\n", lines->path);
+    return ERR_IO;
+}
+
 static int fill(struct lines *lines)
 {
     ssize_t count;
@@ -64,6 +79,7 @@ static int fill(struct lines *lines)
     lines->is_at_end = count == 0;
     lines->bytes_read += (uint64_t)count;
     lines->buffer.length += (size_t)count;
+    if (lines->bytes_read == lines->buffer.length && accept_start(lines) != 0) return ERR_IO;
     if (lines->is_in_long_line) skip_rest_of_line(lines);
     if (lines->skipped_bytes <= LINES_SKIPPED_BYTES_MAX) return 0;
     fprintf(stderr, "perun: cannot read %s: a line is longer than %u MiB\n", lines->path,

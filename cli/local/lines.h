@@ -1,5 +1,5 @@
-/* Reads a file or stdin incrementally, in blocks of complete lines. Memory use does not depend on the input size. Not
- * thread-safe. */
+/* Reads a file or stdin incrementally, in blocks of complete lines. Drops a byte order mark. Memory use does not depend
+ * on the input size. Not thread-safe. */
 #pragma once
 
 #include <signal.h>

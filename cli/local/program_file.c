@@ -14,6 +14,7 @@
 static void add_file(struct program_file *file, const char *name, struct text_builder *source)
 {
     size_t length = source->length;
+    if (input_has_extension(name, ".vpl")) input_convert_lone_cr(source);
     file->files = mem_realloc_array(file->files, file->files_count + 1, sizeof *file->files);
     file->files[file->files_count++] =
         (struct vpl_file){.name = mem_strdup(name), .source = text_slice(text_builder_take(source), length)};
@@ -77,7 +78,7 @@ bool program_file_load(struct program_file *out, const char *path, const struct 
 {
     OWNED(text_builder) source = {0};
     *out = (struct program_file){0};
-    if (input_read(path, INPUT_BYTES_MAX, &source) != 0) return false;
+    if (input_read_bytes(path, INPUT_BYTES_MAX, &source) != 0) return false;
     add_file(out, path, &source);
     compile(out, vpl, options);
     return true;
@@ -109,7 +110,7 @@ void program_file_describe(struct text_builder *out, const struct program_file *
     for (const struct diag *diag = list->items; diag < list->items + list->count; diag++) {
         OWNED(text_builder) source = {0};
         if (shown[diag->file].source.data != NULL) continue;
-        vpl_append_blanked(&source, file->files[diag->file].source);
+        vpl_append_blanked(&source, text_without_mark(file->files[diag->file].source));
         shown[diag->file].source = arena_text(&arena, text_builder_view(&source));
     }
     vpl_diag_text(out, shown, list);

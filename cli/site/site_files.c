@@ -110,7 +110,7 @@ static void add_spec(struct site_files *files, const char *path)
     OWNED(text_builder) source = {0}, ignored = {0};
     struct origin origin = {files, path};
     if (!read_new_file(files, path, &source)) return;
-    if (!files->lists_paths && strstr(text_builder_cstr(&source), "source_file") == NULL) return;
+    if (!files->lists_paths && !documents_may_contain(&source, "source_file")) return;
     int rc = variables_each_document(text_builder_view(&source), path, add_fields, &origin, &ignored);
     files->is_incomplete |= rc != 0;
     /* An unset variable does not hide the other references. */
@@ -136,7 +136,7 @@ void site_files_add(struct site_files *files, const char *path)
             continue;
         else if (spec_file_has_suffix(entry->fts_path))
             add_spec(files, entry->fts_path);
-        else if (is_root || text_ends_with(text_of(entry->fts_path), ".vpl"))
+        else if (is_root || input_has_extension(entry->fts_path, ".vpl"))
             add_program(files, entry->fts_path);
     }
     (void)fts_close(tree);

@@ -3,6 +3,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <inttypes.h>
 #include <stdio.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -59,12 +60,33 @@ int file_load(const char *path, size_t bytes_max, struct text_builder *out, stru
     return rc != 0 ? rc : file_read(open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK | O_NOCTTY), bytes_max, out, why);
 }
 
+int file_accept_text(struct text_builder *content, struct text_builder *why)
+{
+    struct text text = text_builder_view(content);
+    uint64_t line = text_accept_file(&text);
+    if (text.length < content->length) {
+        memmove(content->data, text.data, text.length);
+        explicit_bzero(content->data + text.length, content->length - text.length);
+        content->length = text.length;
+    }
+    if (line != 0) text_append_format(why, "line %" PRIu64 ": " TEXT_ENCODING_ERROR, line);
+    return line == 0 ? 0 : ERR_PARSE;
+}
+
+int file_load_text(const char *path, size_t bytes_max, struct text_builder *out, struct text_builder *why)
+{
+    int rc = file_load(path, bytes_max, out, why);
+    return rc != 0 ? rc : file_accept_text(out, why);
+}
+
 /* Reads the whole file, because some files in /proc report a size of 0 but are endless or block. */
 int file_check_credential(const char *name, const char *path, struct text_builder *why)
 {
     OWNED(text_builder) content = {0}, cause = {0};
     if (path == NULL || faccessat(AT_FDCWD, path, R_OK, AT_EACCESS) != 0) return 0;
     int rc = file_load(path, LIMIT_CREDENTIAL_FILE_BYTES_MAX, &content, &cause);
+    /* The libraries accept DER, and any bytes between PEM blocks. */
+    if (rc == 0 && text_is_wide(text_builder_view(&content))) rc = file_accept_text(&content, &cause);
     if (content.data != NULL) explicit_bzero(content.data, content.length);
     if (rc == 0) return 0;
     text_append_format(why, "%s: cannot read the file: %s", name, text_builder_cstr(&cause));

@@ -166,6 +166,13 @@ uint64_t text_accept_file(struct text *content)
     return 0;
 }
 
+bool text_is_wide(struct text start)
+{
+    if (start.length >= 4 && memcmp(start.data, "\0\0\0\0", 4) == 0) return false;
+    return text_starts_with(start, "\xff\xfe") || text_starts_with(start, "\xfe\xff") ||
+           (start.length >= 2 && memchr(start.data, '\0', 2) != NULL);
+}
+
 bool text_is_name(struct text source, size_t length_max)
 {
     if (source.length == 0 || source.length > length_max) return false;

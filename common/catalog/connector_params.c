@@ -217,6 +217,12 @@ bool connector_rule_allows(const struct connector_rule *rule, struct text value)
     UNREACHABLE();
 }
 
+bool connector_param_is_numeric(struct text type, struct text name)
+{
+    const struct connector_rule *rule = connector_rule_find(type, name);
+    return rule != NULL && (rule->value == CONNECTOR_NUMBER || rule->value == CONNECTOR_CHOICE);
+}
+
 /* ---- Masking secrets ---- */
 
 bool connector_param_is_secret(struct text type, struct text name)

@@ -53,6 +53,8 @@ struct nearest connector_rule_nearest(struct text type, struct text name);
 /* True if `value` satisfies the rule. References ("env:PERUN_SECRET_X", "file:NAME") always pass, because only the
  * worker can resolve them. */
 bool connector_rule_allows(const struct connector_rule *rule, struct text value);
+/* True if 5.0 means 5 in this parameter. In the others, a number is text and keeps its spelling. */
+bool connector_param_is_numeric(struct text type, struct text name);
 /* Applies the checks that only a new value must pass, because earlier versions may have stored it. Returns a
  * description of the expected value, or NULL if there is no problem. Parameters such as hosts, topics and client ids
  * cannot be references, because their values appear in errors, events and logs. */

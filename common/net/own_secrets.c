@@ -19,8 +19,9 @@ static void read_secrets(const char *path, struct option_list *out)
     OWNED(text_builder) content = {0}, ignored = {0};
     struct json *root = NULL;
     if (file_load(path, LIMIT_CREDENTIAL_FILE_BYTES_MAX, &content, &ignored) != 0) return;
-    option_list_add(out, text_trim(text_builder_view(&content)));
-    if (json_parse(&root, text_builder_view(&content), &(struct json_error){0}) != 0) return;
+    struct text text = text_without_mark(text_builder_view(&content));
+    option_list_add(out, text_trim(text));
+    if (json_parse(&root, text, &(struct json_error){0}) != 0) return;
     for (const struct json *entry = json_first(json_get(root, "keys")); entry != NULL; entry = json_next(entry)) {
         const char *role = json_text_or(entry, "role", "");
         if (strcmp(role, "admin") == 0 || strcmp(role, "worker") == 0)
@@ -50,7 +51,7 @@ static bool contains(struct text content, struct text secret)
     text_append_cstr(&wanted, quote);
     text_append(&wanted, secret);
     text_append_cstr(&wanted, quote);
-    return text_equal(text_trim(content), secret) ||
+    return text_equal(text_trim(text_without_mark(content)), secret) ||
            memmem(content.data, content.length, wanted.data, wanted.length) != NULL;
 }
 

@@ -25,6 +25,8 @@ struct tls_files { /* The paths are copied. Each may be NULL. */
  * Changed files are reloaded when the next session starts. If the new files are unusable or the new certificate has
  * expired, the problem is logged and the previous certificate stays in use. */
 MUST_CHECK int tls_context_open(struct tls_context **out, enum tls_role role, const struct tls_files *files);
+/* Returns a static message if tls_context_open would fail, and otherwise NULL. Logs nothing. */
+const char *tls_files_problem(enum tls_role role, const struct tls_files *files);
 /* Makes the sessions of a client context offer an ALPN protocol (RFC 7301). The name has 1 to 255 bytes and is copied.
  */
 void tls_context_set_alpn(struct tls_context *context, const char *protocol);

@@ -241,12 +241,27 @@ static const char *path_for_log(const struct tls_context *context)
 }
 
 /* ---- Contexts ---- */
-int tls_context_open(struct tls_context **out, enum tls_role role, const struct tls_files *files)
+static struct tls_context *create(enum tls_role role, const struct tls_files *files)
 {
     struct tls_context *context = mem_zalloc(sizeof *context);
     const char *paths[] = {files->ca, files->cert, files->key};
     context->role = role;
     for (size_t i = 0; i < ARRAY_COUNT(paths); i++) context->paths[i] = paths[i] == NULL ? NULL : mem_strdup(paths[i]);
+    return context;
+}
+
+const char *tls_files_problem(enum tls_role role, const struct tls_files *files)
+{
+    struct tls_context *context = create(role, files);
+    const char *why = NULL;
+    context->ssl = read_files(context, &why);
+    tls_context_close(context);
+    return why;
+}
+
+int tls_context_open(struct tls_context **out, enum tls_role role, const struct tls_files *files)
+{
+    struct tls_context *context = create(role, files);
     const char *why;
     SSL_CTX *ssl = read_files(context, &why);
     if (ssl == NULL) {

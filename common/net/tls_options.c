@@ -1,6 +1,9 @@
 /* Validates the --tls-* options and selects the files for each direction. */
 #include "common/net/tls_options.h"
 
+#include <errno.h>
+#include <unistd.h>
+
 #include "common/base/file.h"
 
 int tls_options_check_files(const struct tls_options *o, struct text_builder *why)
@@ -11,9 +14,38 @@ int tls_options_check_files(const struct tls_options *o, struct text_builder *wh
                                     {"--tls-client-cert", o->client_cert},
                                     {"--tls-client-key", o->client_key}};
     int rc = 0;
-    for (size_t i = 0; i < ARRAY_COUNT(files) && rc == 0; i++)
+    for (size_t i = 0; i < ARRAY_COUNT(files) && rc == 0; i++) {
         rc = file_check_credential(files[i][0], files[i][1], why);
+        if (rc != 0) text_append_format(why, " (%s)", files[i][1]);
+    }
     return rc;
+}
+
+/* `cert` is NULL for a file of certificates. Otherwise `path` is the private key of `cert`. */
+static bool try_file(const char *option, const char *path, const char *cert, struct text_builder *why)
+{
+    if (path == NULL) return true;
+    const char *problem = access(path, R_OK) != 0 ? strerror(errno)
+                          : cert == NULL
+                              ? tls_files_problem(TLS_CLIENT, &(struct tls_files){.ca = path})
+                              : tls_files_problem(TLS_SERVER, &(struct tls_files){.cert = cert, .key = path});
+    if (problem == NULL) return true;
+    text_append_format(why, "cannot use %s %s: %s; ", option, path, problem);
+    if (cert == NULL)
+        text_append_cstr(why, "it must be a certificate in PEM format");
+    else
+        text_append_format(why, "it must contain the unencrypted PEM key of the certificate %s", cert);
+    return false;
+}
+
+int tls_options_try_files(const struct tls_options *o, struct text_builder *why)
+{
+    bool has_key = o->client_key != NULL; /* A client's certificate file can also contain the key. */
+    bool ok = try_file("--tls-ca-cert", o->ca_cert, NULL, why) && try_file("--tls-cert", o->cert, NULL, why) &&
+              try_file("--tls-key", o->key, o->cert, why) && try_file("--tls-client-cert", o->client_cert, NULL, why) &&
+              try_file(has_key ? "--tls-client-key" : "--tls-client-cert", has_key ? o->client_key : o->client_cert,
+                       o->client_cert, why);
+    return ok ? 0 : ERR_INVALID;
 }
 
 static bool is_required(const struct tls_options *o)

@@ -18,6 +18,8 @@ struct tls_setup { /* Borrows the strings of the options. */
 
 /* Returns ERR_INVALID with a message in *why if a file is too large or is not a regular file. */
 MUST_CHECK int tls_options_check_files(const struct tls_options *options, struct text_builder *why);
+/* Returns ERR_INVALID if a file cannot be loaded. The message in *why names the option and the file. */
+MUST_CHECK int tls_options_try_files(const struct tls_options *options, struct text_builder *why);
 /* Selects the files for incoming and outgoing connections. Returns ERR_INVALID with a message in *why if the options
  * conflict or fail tls_options_check_files. */
 MUST_CHECK int tls_options_resolve(struct tls_setup *out, const struct tls_options *options, struct text_builder *why);

@@ -225,6 +225,9 @@ static bool expand_import(struct expansion *x, const struct token *import)
     if (file->source.length > LIMIT_VPL_SOURCE_BYTES_MAX)
         return report_import_error(
             x, import, front_format(x->front, "the file is larger than %u KiB", LIMIT_VPL_SOURCE_BYTES_MAX >> 10));
+    struct text source = file->source;
+    uint32_t line = (uint32_t)text_accept_file(&source);
+    if (line != 0) return report_import_error(x, import, front_format(x->front, "line %u: " TEXT_ENCODING_ERROR, line));
     PUSH(x->front, &x->front->imported, number);
     origin = (struct origin){.outer = import->at.origin,
                              .file = number,
@@ -234,7 +237,7 @@ static bool expand_import(struct expansion *x, const struct token *import)
                              .is_file = true};
     PUSH(x->front, &x->front->origins, origin);
     add_mapping(x, (struct position){.line = 1, .column = 1, .origin = x->front->origins.count});
-    text_append(&x->out, file->source);
+    text_append(&x->out, source);
     text_append_char(&x->out, '\n');
     return check_size(x, import);
 }
@@ -245,7 +248,7 @@ static bool expand_import(struct expansion *x, const struct token *import)
 static bool expand_once(struct expansion *x, const struct tokens *tokens, bool *has_expanded)
 {
     bool has_files = x->front->options->files != NULL && x->front->options->mode != VPL_DEPLOY, ok = true;
-    uint32_t done = 0;
+    uint32_t done = (uint32_t)(x->front->source.length - text_without_mark(x->front->source).length);
     struct position at = {.line = 1, .column = 1};
     const struct token *latest = NULL;
     for (uint32_t i = 0; i < tokens->count; i++) {

@@ -55,6 +55,7 @@ static void apply_source_map(struct lexer *lexer)
 
 struct lexer lexer_at(struct front *front, uint32_t from, struct position position)
 {
+    if (from == 0) from = (uint32_t)(front->source.length - text_without_mark(front->source).length);
     struct lexer lexer = {.front = front,
                           .at = front->source.data + from,
                           .end = front->source.data + front->source.length,
@@ -100,7 +101,7 @@ static void check_utf8(struct front *front)
     while (lexer.at < lexer.end) {
         bool is_broken = utf8_length(lexer.at, lexer.end) == 0;
         if (is_broken && !was_broken)
-            report(front, E014, lexer.position, "save the file as UTF-8", "invalid UTF-8 byte 0x%02x",
+            report(front, E014, lexer.position, TEXT_ENCODING_FIX, "invalid UTF-8 byte 0x%02x",
                    (unsigned char)*lexer.at);
         was_broken = is_broken;
         lexer_advance(&lexer);
@@ -537,8 +538,13 @@ static void push(struct lexer *lexer, struct token token)
 
 struct tokens lexer_run(struct front *front)
 {
-    check_utf8(front);
     struct lexer lexer = lexer_at(front, 0, (struct position){.line = 1, .column = 1});
+    if (text_is_wide(front->source)) {
+        report(front, E014, lexer.position, TEXT_ENCODING_FIX, TEXT_ENCODING_PROBLEM);
+        lexer.at = lexer.end;
+    } else {
+        check_utf8(front);
+    }
     for (skip_whitespace(&lexer); lexer.at < lexer.end; skip_whitespace(&lexer)) {
         struct token token = {.starts_line = lexer.is_line_start,
                               .indent = lexer.indent,

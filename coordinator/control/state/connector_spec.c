@@ -61,18 +61,20 @@ static int read_type(struct connector_spec *out, const struct json *body, struct
     return ERR_INVALID;
 }
 
-/* Converts a string, number or boolean to a string. */
-static int value_as_text(const struct json *value, char **out)
+/* Converts a string, number or boolean to a string. A number keeps its spelling, as the password 2024.10 must, unless
+ * the parameter is numeric. */
+static int value_as_text(const struct json *value, const char *type, char **out)
 {
     struct text_builder text = {0};
     struct json_writer w = json_writer_of(&text);
     struct text plain;
     double number;
+    bool is_numeric = connector_param_is_numeric(text_of(type), text_of(json_key(value)));
     if (json_as_text(value, &plain) == 0)
         text_append(&text, plain);
-    else if (json_as_f64(value, &number) == 0)
+    else if (is_numeric && json_as_f64(value, &number) == 0)
         json_put_f64(&w, number); /* Writes 1883.0 as "1883". */
-    else if (json_is(value, JSON_BOOL))
+    else if (json_is(value, JSON_BOOL) || json_is(value, JSON_NUMBER))
         json_put_value(&w, value);
     else
         return ERR_TYPE;
@@ -81,12 +83,12 @@ static int value_as_text(const struct json *value, char **out)
     return 0;
 }
 
-static int read_param(const struct json *item, struct label *out, struct text_builder *why)
+static int read_param(const struct json *item, const char *type, struct label *out, struct text_builder *why)
 {
     out->key = mem_strdup(json_key(item));
     if (out->key[0] == '\0' || strlen(out->key) > LIMIT_CONNECTOR_NAME_BYTES_MAX)
         return refuse(why, ERR_INVALID, "params", "has a name that is empty or over 64 bytes");
-    if (value_as_text(item, &out->value) != 0)
+    if (value_as_text(item, type, &out->value) != 0)
         return refuse(why, ERR_TYPE, out->key, "must be a string, a number or a boolean");
     if (strlen(out->value) > LIMIT_CONNECTOR_PARAM_BYTES_MAX)
         return refuse(why, ERR_TOO_BIG, out->key, "exceeds 4 KiB");
@@ -103,7 +105,7 @@ static int read_params(struct connector_spec *out, const struct json *body, stru
     out->params.items = mem_zalloc_array(count, sizeof *out->params.items);
     for (const struct json *item = json_first(object); item != NULL; item = json_next(item)) {
         if (json_is(item, JSON_NULL)) continue;
-        int rc = read_param(item, &out->params.items[out->params.count++], why);
+        int rc = read_param(item, out->type, &out->params.items[out->params.count++], why);
         if (rc != 0) return rc;
     }
     labels_sort(&out->params);

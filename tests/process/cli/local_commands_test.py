@@ -253,7 +253,7 @@ def test_check_handles_arbitrary_bytes(tmp_path, program):
     path.write_bytes(program)
     result = perun("check", "-o", "json", path)
     assert result.returncode in (0, 1) and isinstance(json.loads(result.stdout)["diagnostics"], list), result
-    assert (result.returncode == 0) == (program == b'let a = "\0"'), result
+    assert (result.returncode == 0) == (program in (b'let a = "\0"', b"\xef\xbb\xbflet a = 1")), result
     assert perun("check", path).returncode == result.returncode
 
 

@@ -126,6 +126,5 @@ enum scan_status connector_payload_scan(struct bytes payload)
 {
     struct text text = text_slice((const char *)payload.data, payload.length);
     struct scan_value value;
-    if (text_starts_with(text, "\xef\xbb\xbf")) text = text_slice(text.data + 3, text.length - 3);
-    return scan_large_document(text, &value);
+    return scan_large_document(text_without_mark(text), &value);
 }

@@ -44,9 +44,10 @@ static int read_secret(const char *path, const char *name, char **out, struct te
     OWNED(text_builder) content = {0}, cause = {0};
     int rc = file_check_regular(path, &cause);
     if (rc == 0)
-        rc = file_read(open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK), LIMIT_CONNECTOR_PARAM_BYTES_MAX + 2,
-                       &content, &cause);
-    while (content.length > 0 && strchr("\r\n", content.data[content.length - 1]) != NULL) content.length--;
+        rc = file_read(open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK),
+                       LIMIT_CONNECTOR_PARAM_BYTES_MAX + strlen("\xef\xbb\xbf\r\n"), &content, &cause);
+    if (rc == 0) rc = file_accept_text(&content, &cause);
+    while (rc == 0 && content.length > 0 && strchr("\r\n", content.data[content.length - 1]) != NULL) content.length--;
     if (rc == 0 && content.length > LIMIT_CONNECTOR_PARAM_BYTES_MAX) rc = ERR_TOO_BIG;
     if (own_secrets_match(path, text_builder_view(&content))) {
         text_append_format(why, "cannot use file:%s: " OWN_SECRET, name);
