@@ -115,7 +115,7 @@ static int read_row(struct csv_reader *reader, uint32_t cells_max, uint32_t *cou
     end_line(reader, at);
     *count = index + 1;
     if (is_too_long) return fail(reader, "the row exceeds %u bytes; remove large cells", LIMIT_PAYLOAD_BYTES_MAX);
-    return is_utf8 ? 0 : fail(reader, TEXT_ENCODING_PROBLEM "; " TEXT_ENCODING_FIX);
+    return is_utf8 ? 0 : fail(reader, TEXT_ENCODING_ERROR);
 }
 
 /* Spreadsheets export unused rows as a line of delimiters. */

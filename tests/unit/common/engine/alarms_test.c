@@ -131,6 +131,7 @@ static bool restore_twin(struct twins *t)
     pipeline_write_state(t->pipelines[1], &state);
     pipeline_free(t->pipelines[1]);
     t->pipelines[1] = create(t, t->program, 1);
+    for (uint32_t i = 0; i < 2; i++) pipeline_set_legacy(t->pipelines[i], t->is_legacy);
     for (uint32_t i = 0; i < 2; i++) text_builder_clear(&t->outputs[i]);
     return pipeline_replace_state(t->pipelines[1], bytes_buffer_view(&state)) == 0;
 }
@@ -148,7 +149,6 @@ static const char *common_output(struct twins *t)
 static const char *act(struct twins *t, struct action a)
 {
     if (!restore_twin(t)) return "the snapshot was refused";
-    for (uint32_t i = 0; i < 2; i++) pipeline_set_legacy(t->pipelines[i], t->is_legacy);
     for (uint32_t i = 0; i < 2; i++) apply(t->pipelines[i], a);
     return common_output(t);
 }
