@@ -12,6 +12,7 @@
 #include "cli/ui/progress.h"
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "common/base/shell.h"
 #include "coordinator/node.h"
 
 #define RETRY_MS 500u
@@ -136,11 +137,13 @@ static void print_restored(const struct json *summary, const char *data_dir)
             "repeated\n"
             "  - without included state, it starts empty\n",
             json_text_or(summary, "created_at", ""), now);
-    printf("restored into %s; start the new cluster with 'perun coordinator --data-dir %s'", data_dir, data_dir);
+    OWNED(text_builder) quoted = {0};
+    printf("restored into %s; start the new cluster with: perun coordinator --data-dir %s\n", data_dir,
+           shell_append_word(&quoted, data_dir));
     if (text_ends_with(text_of(data_dir), "/coordinator") || text_ends_with(text_of(data_dir), "/coordinator/"))
-        puts(", or the site with 'perun run'");
+        puts("or the site with 'perun run'");
     else
-        puts("\n'perun run FOLDER' does not read this directory; for a site, restore with --data-dir "
+        puts("'perun run FOLDER' does not read this directory; for a site, restore with --data-dir "
              "FOLDER/.perun/coordinator");
 }
 

@@ -3,8 +3,8 @@
 
 #include <inttypes.h>
 #include <stdio.h>
-#include <strings.h>
 
+#include "cli/core/input.h"
 #include "cli/local/event_survey.h"
 #include "common/base/tzdata.h"
 
@@ -32,9 +32,8 @@ const char *event_file_check_flags(const struct event_file_flags *flags)
 /* ---- Columns ---- */
 static bool is_csv(const char *path, const char *format)
 {
-    const char *extension = strrchr(path, '.');
-    if (format != NULL || extension == NULL) return is_flag(format, "csv");
-    return strcasecmp(extension, ".csv") == 0 || strcasecmp(extension, ".tsv") == 0;
+    if (format != NULL) return is_flag(format, "csv");
+    return input_has_extension(path, ".csv") || input_has_extension(path, ".tsv");
 }
 
 static void expect_columns(struct map *names, const struct event_file_flags *flags, const struct program *program)
@@ -254,8 +253,8 @@ void event_file_print_summary(const struct event_file *file)
                 "no valid time in `%.*s`: %" PRIu64 ", first at line %" PRIu64
                 ": the previous event's time was used; check --time, or describe the times with --time-format\n",
                 TEXT_ARGS(time), file->untimed, file->first_untimed_line);
-    struct text path = text_of(file->reader.input.path);
-    bool is_ndjson = text_ends_with(path, ".ndjson") || text_ends_with(path, ".jsonl");
+    const char *path = file->reader.input.path;
+    bool is_ndjson = input_has_extension(path, ".ndjson") || input_has_extension(path, ".jsonl");
     if (file->columns.recording == RECORDING_VERBOSE && file->lacks_times)
         fprintf(stderr,
                 "the recording has no times, so all messages arrived at once; record with mosquitto_sub -F %%j\n");

@@ -85,7 +85,7 @@ static bool use_join_file(struct run_machine *m, const struct run_machine_flags 
 {
     OWNED(text_builder) file = {0}, why = {0};
     OWNED(machine) invited = {0};
-    if (file_load(flags->join, LIMIT_CREDENTIAL_FILE_BYTES_MAX, &file, &why) != 0)
+    if (file_load_text(flags->join, LIMIT_CREDENTIAL_FILE_BYTES_MAX, &file, &why) != 0)
         return fail("cannot read the join file %s: %s", flags->join, text_builder_cstr(&why));
     const char *problem = join_file_parse(&invited, text_builder_view(&file));
     if (problem != NULL) return fail("%s %s; copy it again, or create one with 'perun invite'", flags->join, problem);

@@ -7,8 +7,7 @@ _Static_assert((int)CODEC_TOO_LARGE == (int)SCAN_TOO_LARGE, "enum codec_status m
 
 static struct text without_byte_order_mark(struct bytes payload)
 {
-    struct text text = text_slice((const char *)payload.data, payload.length);
-    return text_starts_with(text, "\xef\xbb\xbf") ? text_slice(text.data + 3, text.length - 3) : text;
+    return text_without_mark(text_slice((const char *)payload.data, payload.length));
 }
 
 /* Only compressed JSON comes here. The engine scans other JSON in place. */

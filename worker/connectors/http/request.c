@@ -31,9 +31,8 @@ static struct outbox_item member_at(const struct sink_request *request, const st
 
 static void append_compact_json(struct text_builder *out, struct text json)
 {
-    if (text_starts_with(json, "\xef\xbb\xbf")) json = text_slice(json.data + 3, json.length - 3);
     char *end = text_builder_reserve(out, json.length);
-    out->length += scan_compact(json, end);
+    out->length += scan_compact(text_without_mark(json), end);
 }
 
 /* Appends text as one line. Every line break of Unicode is escaped, because receivers differ in where they split. */
