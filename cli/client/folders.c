@@ -481,7 +481,7 @@ int folders_read(struct spec_items *items, struct client *client, struct folders
     if (exit_code == EXIT_OK) exit_code = read_specs(&r);
     for (size_t i = 0; i < r.files.count; i++) has_programs |= is_program(r.files.items[i].path);
     if (exit_code != EXIT_OK) return exit_code;
-    if (has_programs) exit_code = deployed_read(&r.deployed, client);
+    if (has_programs && client != NULL) exit_code = deployed_read(&r.deployed, client);
     read_rules(&r); /* Prints the errors of the files even if the cluster is unreachable. */
     if (exit_code != EXIT_OK) return options.known == NULL && spec_items_have_failed(items) ? EXIT_FAILED : exit_code;
     assign_rules(&r);

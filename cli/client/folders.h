@@ -20,6 +20,7 @@ MUST_CHECK int folders_list_programs(const char *path, struct option_list *out);
  * Prints any error. */
 MUST_CHECK int folders_list_specs(const char *path, struct option_list *out);
 /* Adds the connectors, groups and rules in the paths to *items. The cluster is consulted for the pipelines of rules.
+ * If `client` is NULL, all rules count as new.
  *
  * Returns an exit code. Nothing may be applied after an error. A rule or a file in a folder that cannot be used is not
  * such an error. It is reported, and becomes a failed part. */

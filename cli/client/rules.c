@@ -6,6 +6,7 @@
 #include "common/base/mem.h"
 #include "common/catalog/connector_params.h"
 #include "common/model/file_bundle.h"
+#include "common/model/shared_files.h"
 #include "common/vpl/syntax/secrets.h"
 
 static const struct json *stored_spec(const struct rules_merge *merge)
@@ -227,6 +228,29 @@ static int plan_group(struct rules_merge *merge, struct client *client, struct s
     return EXIT_OK;
 }
 
+static bool brings_files(const struct rules_merge *merge, const struct part *part)
+{
+    const struct json *stored = json_get(stored_pipeline(merge, part), "files");
+    for (const struct json *file = json_first(json_get(part->content, "files")); file != NULL; file = json_next(file))
+        if (!json_equal(file, json_get(stored, json_key(file)))) return true;
+    return false;
+}
+
+/* Leaves out all pipelines with new or changed files. Applying some of them would split a shared table in two. */
+static void refuse_new_files(const struct rules_merge *merge, const struct spec_item *item)
+{
+    const char *error = json_text_or(merge->plan.json, "error", "");
+    unsigned count = 0;
+    PARTS_EACH (part, &item->parts) {
+        if (!part_is_program(part) || !part_is_included(part) || !brings_files(merge, part)) continue;
+        part_settle(part, PART_REJECTED, error);
+        count++;
+    }
+    if (count > 0)
+        fprintf(stderr, "perun: %s: %s\n  Rules left out because their files are new or changed: %u\n", item->path,
+                error, count);
+}
+
 /* A dry run stops at the first error, so each pipeline of a rejected group is compiled on its own. */
 static int plan_valid_parts(struct rules_merge *merge, struct client *client, struct spec_item *item,
                             bool expects_connectors)
@@ -236,7 +260,21 @@ static int plan_valid_parts(struct rules_merge *merge, struct client *client, st
     PARTS_EACH (part, &item->parts)
         if (exit_code == EXIT_OK && part_is_program(part) && part_is_included(part))
             exit_code = compile_alone(merge, client, item, part, expects_connectors);
-    return exit_code != EXIT_OK ? exit_code : plan_group(merge, client, item);
+    if (exit_code == EXIT_OK) exit_code = plan_group(merge, client, item);
+    if (exit_code != EXIT_OK || merge->plan.status != 413) return exit_code;
+    refuse_new_files(merge, item);
+    return plan_group(merge, client, item);
+}
+
+bool rules_check_size(struct spec_item *item)
+{
+    OWNED(text_builder) request = {0}, why = {0};
+    struct json *spec = NULL;
+    write_group(&(struct rules_merge){0}, item);
+    if (json_parse_trusted(&spec, text_of(item->body)) == 0) (void)shared_files_fit(&request, spec, &why);
+    json_free(spec);
+    if (why.length > 0) fprintf(stderr, "perun: %s: %s\n", item->path, why.data);
+    return why.length == 0;
 }
 
 /* ---- Merging ---- */

@@ -24,3 +24,5 @@ int rules_compare(struct client *client, const struct spec_item *item);
 bool rules_is_in_spec(const struct part *part, const struct json *spec);
 /* Appends the spec of the rule's pipeline, with its deployed settings. */
 void rules_write_pipeline(struct text_builder *out, const struct rules_merge *merge, const struct part *rule);
+/* Prints an error and returns false if the group of an item would be too large for a new cluster. Sets item->body. */
+bool rules_check_size(struct spec_item *item);

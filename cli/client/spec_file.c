@@ -8,7 +8,9 @@
 #include "cli/core/input.h"
 #include "cli/core/variables.h"
 #include "cli/core/yaml.h"
+#include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/model/shared_files.h"
 
 static struct spec_item *insert_item(struct spec_items *items, struct spec_item item)
 {
@@ -120,6 +122,23 @@ static int add_group(struct spec_items *items, const struct json *group, const c
     return rc;
 }
 
+/* Adds a group whose spec may have the shared form, as in an export. */
+static int add_any_group(struct spec_items *items, const struct json *group, const char *path, bool is_merged)
+{
+    OWNED(text_builder) request = {0}, why = {0}, plain = {0};
+    struct json *expanded = NULL;
+    if (json_get(group, "shared_files") == NULL) return add_group(items, group, path, is_merged);
+    if (shared_files_fit(&request, group, &why).loaded_bytes > LIMIT_GROUP_LOADED_BYTES_MAX) {
+        fprintf(stderr, "perun: %s: %s\n", path, why.data);
+        return ERR_TOO_BIG;
+    }
+    shared_files_write_plain(&(struct json_writer){.out = &plain}, group);
+    int rc = json_parse_trusted(&expanded, text_builder_view(&plain));
+    if (rc == 0) rc = add_group(items, expanded, path, is_merged);
+    json_free(expanded);
+    return rc;
+}
+
 static int add_connector(struct spec_items *items, const struct json *connector, const char *path)
 {
     struct text_builder body = {0};
@@ -151,7 +170,7 @@ static int add_document(void *arg, const struct json *root)
     const struct json *connectors = json_get(root, "connectors"), *groups = json_get(root, "groups");
     bool is_group = json_get(root, "name") != NULL || json_get(root, "pipelines") != NULL;
     if (connectors == NULL && groups == NULL && is_group)
-        return add_group(&file->items, root, file->path, file->is_merged);
+        return add_any_group(&file->items, root, file->path, file->is_merged);
     if ((connectors == NULL && groups == NULL) || !is_list(connectors) || !is_list(groups)) {
         fprintf(stderr, "perun: %s%s: " EXPECTED_FORMAT "\n", file->path, json_is(root, JSON_OBJECT) ? "" : ":1:1");
         return ERR_TYPE;
@@ -160,7 +179,7 @@ static int add_document(void *arg, const struct json *root)
     for (const struct json *c = json_first(connectors); c != NULL && rc == 0; c = json_next(c))
         rc = add_connector(&file->items, c, file->path);
     for (const struct json *g = json_first(groups); g != NULL && rc == 0; g = json_next(g))
-        rc = add_group(&file->items, g, file->path, file->is_merged);
+        rc = add_any_group(&file->items, g, file->path, file->is_merged);
     return rc;
 }
 

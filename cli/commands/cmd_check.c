@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "cli/client/folders.h"
+#include "cli/client/rules.h"
 #include "cli/core/commands.h"
 #include "cli/local/known_connectors.h"
 #include "cli/local/program_file.h"
@@ -160,6 +161,23 @@ static int check(const char *path, const struct vpl_options *vpl, const char *br
     return file.pipeline != NULL ? EXIT_OK : EXIT_FAILED;
 }
 
+/* Returns the number of groups in the paths that `perun apply` would refuse for their size. */
+static size_t check_sizes(char *const *paths, size_t count)
+{
+    OWNED(option_list) list = {0};
+    OWNED(spec_items) items = {0};
+    OWNED(capture) capture = {0};
+    size_t refused = 0;
+    for (size_t i = 0; i < count; i++)
+        if (strcmp(paths[i], "-") != 0) option_list_add(&list, text_of(paths[i]));
+    capture_begin(&capture, NULL); /* The other checks report the errors of single files. */
+    (void)folders_read(&items, NULL, (struct folders_options){.paths = &list, .known = &(struct map){0}});
+    (void)capture_end(&capture);
+    for (size_t i = 0; i < items.count; i++)
+        refused += !items.items[i].is_connector && !rules_check_size(&items.items[i]);
+    return refused;
+}
+
 static int check_paths(char *const *paths, size_t count, const struct vpl_options *vpl, const char *brokers,
                        bool is_json)
 {
@@ -176,6 +194,7 @@ static int check_paths(char *const *paths, size_t count, const struct vpl_option
         failed += check(programs.items[i], vpl, brokers, is_json, is_named) != EXIT_OK;
     fflush(stdout);
     for (size_t i = 0; i < count; i++) invalid += known_connectors_check(paths[i]);
+    if (is_named && vpl->mode != VPL_SIMULATE) invalid += check_sizes(paths, count);
     if (is_named && !is_json) printf("%zu valid, %zu with errors\n", programs.count - failed, failed + invalid);
     return failed + invalid == 0 ? EXIT_OK : EXIT_FAILED;
 }

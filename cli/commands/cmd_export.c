@@ -3,6 +3,7 @@
 #include "cli/core/variables.h"
 #include "cli/core/yaml.h"
 #include "common/catalog/connector_params.h"
+#include "common/model/shared_files.h"
 #include "common/vpl/syntax/lexer.h"
 #include "common/wire/program_spec.h"
 
@@ -37,22 +38,34 @@ static bool is_default(const struct json *field)
 }
 
 /* Writes the spec of a group or of a pipeline without its default values. */
-static void put_spec(struct exporter *e, const struct json *spec)
+static void put_spec(struct exporter *e, struct json_writer *w, const struct json *spec)
 {
     collect_names(e, json_text_or(spec, "source", ""));
-    json_begin_object(&e->groups);
+    json_begin_object(w);
     for (const struct json *field = json_first(spec); field != NULL; field = json_next(field)) {
         if (strcmp(json_key(field), "pipelines") == 0) {
-            json_field_array(&e->groups, "pipelines");
-            for (const struct json *p = json_first(field); p != NULL; p = json_next(p)) put_spec(e, p);
-            json_end_array(&e->groups);
+            json_field_array(w, "pipelines");
+            for (const struct json *p = json_first(field); p != NULL; p = json_next(p)) put_spec(e, w, p);
+            json_end_array(w);
         } else if (strcmp(json_key(field), "files") == 0) {
-            program_spec_put_files(&e->groups, field);
+            program_spec_put_files(w, field);
         } else if (!is_default(field)) {
-            json_field_value(&e->groups, json_key(field), field);
+            json_field_value(w, json_key(field), field);
         }
     }
-    json_end_object(&e->groups);
+    json_end_object(w);
+}
+
+/* Writes a group in the form in which it is sent, so that a large group has each file once. */
+static void put_group(struct exporter *e, const struct json *spec)
+{
+    OWNED(text_builder) plain = {0}, fitted = {0}, ignored = {0};
+    struct json *parsed = NULL;
+    put_spec(e, &(struct json_writer){.out = &plain}, spec);
+    INVARIANT(json_parse_trusted(&parsed, text_builder_view(&plain)) == 0);
+    (void)shared_files_fit(&fitted, parsed, &ignored);
+    json_put_raw(&e->groups, text_builder_view(&fitted));
+    json_free(parsed);
 }
 
 static int export_group(struct exporter *e, const char *name)
@@ -66,7 +79,7 @@ static int export_group(struct exporter *e, const char *name)
     }
     const struct json *spec = json_get(version.json, "spec");
     map_put_cstr(&e->names, json_text_or(json_get(spec, "dead_letter"), "connector", ""), e);
-    put_spec(e, spec);
+    put_group(e, spec);
     return EXIT_OK;
 }
 

@@ -11,7 +11,7 @@ static void add_zone(struct label_list *files, struct text name, struct text rul
     if (label_get(files, text_builder_cstr(&key)) != NULL) return;
     files->items = mem_realloc_array(files->items, files->count + 1, sizeof *files->items);
     files->items[files->count++] =
-        (struct label){.key = text_builder_take(&key), .value = mem_strndup(rules.data, rules.length)};
+        (struct label){.key = text_builder_take(&key), .value = shared_text_new(rules)};
     labels_sort(files);
 }
 

@@ -53,7 +53,7 @@ static bool read_files(struct request *req, const struct spec_pipeline *deployed
     struct label_list files = {0};
     int rc = spec_parse_files(&files, req->body, &why);
     if (rc == 0) *out = copy_files(req, files.count == 0 && deployed != NULL ? &deployed->files : &files);
-    labels_free(&files);
+    spec_files_free(&files);
     if (rc != 0) request_fail(req, 400, "invalid_request", "%s", text_builder_cstr(&why));
     return rc == 0;
 }

@@ -16,6 +16,8 @@
 
 #define COMMIT_RESERVE_MS 700u /* Time reserved before the deadline for storing the edit. */
 #define RETRY_MS 200u
+/* A batch takes no further edit at this size. The margin to LIMIT_BODY_BATCH_BYTES_MAX covers that edit and escapes. */
+#define BATCH_BYTES (6u << 20)
 /* A worker that does not respond is asked again while this much time is left. It may be restarting, or not yet lost. */
 #define RETRY_LEFT_MS_MIN 5000u
 #define SKIP_HINT "To store the edit without the check, set skip_check=true (--skip-check in the CLI)"
@@ -31,17 +33,18 @@ struct check_call { /* A request to a worker. Allocated in the request's arena. 
     const char *error; /* Why the call failed. on_calls_ended resets it. */
 };
 
-struct batch { /* The edits that one worker checks. */
+struct batch { /* The edits that one worker checks in one request. */
     const struct worker *worker;
     struct run_edit *edits;
     uint32_t count;
+    size_t bytes; /* The size of their programs and files. */
 };
 
 struct draft { /* The check as of one run of the handler. */
     struct request *req;
     const struct control *control;
     struct arena arena;
-    struct map batches; /* Maps worker ids to struct batch. */
+    struct map batches; /* Maps a worker id and a number to struct batch. */
     struct map listed; /* The set of the workers' edits, so that replicas on one worker are checked once. */
     struct text_list instances; /* The ids of the instances that the edit affects. */
     struct map failures; /* Maps pipeline names to their first error. */
@@ -101,6 +104,13 @@ static struct run_edit edit_of(struct draft *draft, const char *name, const stru
     return edit;
 }
 
+static size_t program_bytes(const struct run_assignment *assignment)
+{
+    size_t bytes = strlen(assignment->source);
+    for (uint32_t i = 0; i < assignment->files.items_count; i++) bytes += strlen(assignment->files.items[i].value);
+    return bytes;
+}
+
 /* Does nothing if `worker` is NULL. */
 static void add_to_batch(struct draft *draft, const struct worker *worker, const struct run_edit *edit)
 {
@@ -109,14 +119,20 @@ static void add_to_batch(struct draft *draft, const struct worker *worker, const
     const char *shard = edit->edited.shard;
     text_append_format(&key, "%s %s %s", worker->id, edit->pipeline, shard_kind_of(shard) == SHARD_FILTER ? shard : "");
     if (map_put(&draft->listed, text_builder_view(&key), draft) != NULL) return;
-    struct batch *batch = map_get_cstr(&draft->batches, worker->id);
+    struct batch *batch = NULL;
+    for (uint32_t number = 0; number == 0 || (batch != NULL && batch->bytes >= BATCH_BYTES); number++) {
+        text_builder_clear(&key);
+        text_append_format(&key, "%s %u", worker->id, number);
+        batch = map_get_cstr(&draft->batches, key.data);
+    }
     if (batch == NULL) {
         batch = arena_zalloc(&draft->arena, sizeof *batch);
         batch->worker = worker;
-        (void)map_put_cstr(&draft->batches, worker->id, batch);
+        (void)map_put_cstr(&draft->batches, key.data, batch);
     }
     batch->edits = mem_realloc_array(batch->edits, batch->count + 1, sizeof *batch->edits);
     batch->edits[batch->count++] = *edit;
+    batch->bytes += program_bytes(&edit->stored) + program_bytes(&edit->edited);
 }
 
 static const struct worker *if_matching(const struct worker *worker, const struct spec_pipeline *pipeline)

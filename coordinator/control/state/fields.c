@@ -35,6 +35,38 @@ bool names_find(const struct names *names, struct text text, int *value)
     return false;
 }
 
+/* ---- Shared strings, whose reference count precedes their first byte ---- */
+
+static size_t *references_of(char *text)
+{
+    return (size_t *)(void *)text - 1;
+}
+
+char *shared_text_new(struct text text)
+{
+    size_t *references = mem_zalloc(sizeof *references + text.length + 1);
+    *references = 1;
+    return memcpy(references + 1, text.length == 0 ? "" : text.data, text.length);
+}
+
+char *shared_text_retain(char *text)
+{
+    if (text != NULL) ++*references_of(text);
+    return text;
+}
+
+void shared_text_release(char **text)
+{
+    if (*text != NULL && --*references_of(*text) == 0) free(references_of(*text));
+    *text = NULL;
+}
+
+void shared_texts_free(struct text_list *list)
+{
+    for (uint32_t i = 0; i < list->count; i++) shared_text_release(&list->items[i]);
+    text_list_free(list);
+}
+
 /* ---- Writing ---- */
 
 static void write_text_list(struct json_writer *w, const char *name, const struct text_list *list)
@@ -72,6 +104,7 @@ static void write_field(struct json_writer *w, const struct field *field, const 
 {
     switch (field->kind) {
     case FIELD_TEXT:
+    case FIELD_SHARED_TEXT:
     case FIELD_JSON: write_text(w, field, *(char *const *)value); return;
     case FIELD_U64:
         if (*(const uint64_t *)value != 0) json_field_u64(w, field->name, *(const uint64_t *)value);
@@ -117,6 +150,23 @@ static int read_text(const struct json *value, char **out, struct arena *arena)
     int rc = json_as_text(value, &text);
     if (rc != 0) return rc;
     *out = new_text(arena, text);
+    return 0;
+}
+
+static int read_shared_text(const struct json *value, char **out)
+{
+    struct text text;
+    int rc = json_as_text(value, &text);
+    if (rc == 0) *out = shared_text_new(text);
+    return rc;
+}
+
+int shared_texts_read(const struct json *list, struct text_list *out)
+{
+    if (!json_is(list, JSON_ARRAY)) return ERR_TYPE;
+    out->items = mem_zalloc_array(json_count(list), sizeof *out->items);
+    for (const struct json *item = json_first(list); item != NULL; item = json_next(item))
+        if (read_shared_text(item, &out->items[out->count++]) != 0) return ERR_TYPE;
     return 0;
 }
 
@@ -185,6 +235,7 @@ static int read_field(const struct json *value, const struct field *field, void 
 {
     switch (field->kind) {
     case FIELD_TEXT: return read_text(value, out, arena);
+    case FIELD_SHARED_TEXT: return read_shared_text(value, out);
     case FIELD_JSON: return read_json(value, out, arena);
     case FIELD_U64: return json_as_u64(value, out);
     case FIELD_U32: return read_u32(value, out);
@@ -268,6 +319,8 @@ void fields_free(const struct fields *fields, void *base)
         const struct field *field = &fields->list[i];
         if (field->kind == FIELD_TEXT || field->kind == FIELD_JSON)
             mem_free_at(at(base, field));
+        else if (field->kind == FIELD_SHARED_TEXT)
+            shared_text_release(at(base, field));
         else if (field->kind == FIELD_LIST)
             free_list(field->items(), at(base, field));
         else if (field->kind == FIELD_TEXTS)
@@ -294,6 +347,7 @@ static void copy_field(const struct field *field, void *to, const void *from)
     switch (field->kind) {
     case FIELD_TEXT:
     case FIELD_JSON: *(char **)to = *(char *const *)from == NULL ? NULL : mem_strdup(*(char *const *)from); return;
+    case FIELD_SHARED_TEXT: *(char **)to = shared_text_retain(*(char *const *)from); return;
     case FIELD_U64: *(uint64_t *)to = *(const uint64_t *)from; return;
     case FIELD_U32: *(uint32_t *)to = *(const uint32_t *)from; return;
     case FIELD_F64: *(double *)to = *(const double *)from; return;

@@ -12,6 +12,7 @@
 
 enum field_kind {
     FIELD_TEXT, /* char *, may be NULL */
+    FIELD_SHARED_TEXT, /* char * from shared_text_new, may be NULL. It cannot be read into an arena. */
     FIELD_U64,
     FIELD_U32,
     FIELD_F64, /* double */
@@ -61,6 +62,14 @@ void text_list_remove(struct text_list *list, const char *text);
 void text_list_free(struct text_list *list);
 /* Makes a deep heap copy of every field in the table. The old contents of `to` are not freed. */
 void fields_copy(const struct fields *fields, void *to, const void *from);
+
+/* An immutable string with a reference count, for the contents of data files. One thread must hold all references. */
+char *shared_text_new(struct text text);
+char *shared_text_retain(char *text); /* Returns `text`, which may be NULL. */
+void shared_text_release(char **text); /* Sets *text to NULL. It may already be NULL. */
+/* Reads a JSON array of strings, or returns ERR_TYPE. The caller frees *out even after a failure. */
+MUST_CHECK int shared_texts_read(const struct json *list, struct text_list *out);
+void shared_texts_free(struct text_list *list);
 
 const char *names_text(const struct names *names, int value); /* Returns "" for an unknown value. */
 bool names_find(const struct names *names, struct text text, int *value);

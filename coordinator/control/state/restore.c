@@ -185,15 +185,17 @@ static int check_program(const struct program_copy *program)
     return program->pipeline.name == NULL || program->pipeline.source == NULL ? ERR_CORRUPT : 0;
 }
 
-static int read_program(struct program_copy **out, const struct json *program)
+static int read_program(struct program_copy **out, const struct json *program, struct text_list files)
 {
     if (program == NULL) return 0;
     *out = mem_zalloc(sizeof **out);
     int rc = fields_read(program, program_copy_fields(), *out, NULL);
+    if (rc == 0 && (*out)->pipeline.files.count == 0)
+        rc = spec_read_stored_files(&(*out)->pipeline.files, json_get(program, "shared_files"), files);
     return rc == 0 ? check_program(*out) : rc;
 }
 
-static int read_instance(struct control *c, const struct json *line)
+static int read_instance(struct control *c, const struct json *line, struct text_list files)
 {
     struct instance *instance = mem_zalloc(sizeof *instance);
     list_init(&instance->current.node);
@@ -205,9 +207,9 @@ static int read_instance(struct control *c, const struct json *line)
     int rc = fields_read(line, instance_fields(), instance, NULL);
     const struct program_list *crashed = &instance->quarantine.programs;
     for (uint32_t i = 0; rc == 0 && i < crashed->count; i++) rc = check_program(&crashed->items[i]);
-    if (rc == 0) rc = read_program(&instance->program, json_get(line, "program"));
-    if (rc == 0) rc = read_program(&instance->current.program, json_get(line, "source_program"));
-    if (rc == 0) rc = read_program(&instance->sharing.program, json_get(line, "carrier_program"));
+    if (rc == 0) rc = read_program(&instance->program, json_get(line, "program"), files);
+    if (rc == 0) rc = read_program(&instance->current.program, json_get(line, "source_program"), files);
+    if (rc == 0) rc = read_program(&instance->sharing.program, json_get(line, "carrier_program"), files);
     if (rc == 0) rc = link_instance(c, instance, line);
     if (rc != 0) instance_delete(instance);
     return rc;
@@ -275,18 +277,20 @@ static const struct {
 } readers[] = {
     {"control", read_control},     {"scaling", read_scaling},     {"member", read_member},
     {"worker", read_worker},       {"removed", read_removed},     {"connector", read_connector},
-    {"migration", read_migration}, {"instance", read_instance},   {"lists", read_lists},
+    {"migration", read_migration}, {"lists", read_lists},
     {"event", read_event},         {"attention", read_attention}, {"request", idempotency_restore},
     {"retention", read_retention},
 };
 
-static int read_line(struct control *c, struct text source, uint32_t *lines_left)
+static int read_line(struct control *c, struct text source, uint32_t *lines_left, struct text_list *files)
 {
     struct json *line;
     struct json_error why;
     if (json_parse_bounded(&line, source, UINT32_MAX, &why) != 0) return ERR_CORRUPT;
     const char *type = json_text_or(line, "t", "");
     int rc = strcmp(type, "group") == 0 ? read_group(c, line, lines_left) : ERR_CORRUPT;
+    if (strcmp(type, "files") == 0 && files->items == NULL) rc = shared_texts_read(json_get(line, "shared_files"), files);
+    if (strcmp(type, "instance") == 0) rc = read_instance(c, line, *files);
     for (size_t i = 0; i < ARRAY_COUNT(readers); i++)
         if (strcmp(readers[i].type, type) == 0) rc = readers[i].read(c, line);
     json_free(line);
@@ -362,13 +366,14 @@ static int check_end(struct text snapshot, struct text *body)
 static int read_body(struct control *c, struct text body)
 {
     struct text line;
+    struct text_list files = {0};
     uint32_t lines_left = (uint32_t)count_lines(body);
     int rc = 0;
     while (rc == 0 && body.length > 0) {
         struct text rest = body;
-        if (!text_cut(rest, '\n', &line, &body)) return ERR_CORRUPT;
-        rc = read_line(c, line, &lines_left);
+        rc = text_cut(rest, '\n', &line, &body) ? read_line(c, line, &lines_left, &files) : ERR_CORRUPT;
     }
+    shared_texts_free(&files);
     if (rc == 0) rc = link_members(c);
     return rc == 0 ? check_references(c) : rc;
 }

@@ -5,6 +5,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "coordinator/control/state/formats.h"
 #include "coordinator/control/state/idempotency.h"
 #include "coordinator/control/state/snapshot_fields.h"
 
@@ -14,6 +15,7 @@ struct writer {
     struct json_writer w;
     uint64_t hash;
     uint64_t lines;
+    struct file_pool files; /* The contents in the "files" line. */
 };
 
 static void begin(struct writer *writer, const char *type)
@@ -80,12 +82,38 @@ static uint32_t index_in_group(const struct instance *instance)
     return at;
 }
 
+static void pool_files(struct writer *writer, const struct program_copy *program)
+{
+    for (uint32_t i = 0; program != NULL && i < program->pipeline.files.count; i++)
+        (void)file_pool_add(&writer->files, "", program->pipeline.files.items[i].value);
+}
+
+/* During an update, every changed instance has a copy of its program. Writes the files of these copies once. */
+static void write_files(struct writer *writer, const struct control *c)
+{
+    MAP_EACH (entry, &c->instances) {
+        const struct instance *instance = entry->value;
+        pool_files(writer, instance->program);
+        pool_files(writer, instance->current.program);
+        pool_files(writer, instance->sharing.program);
+    }
+    if (writer->files.by_content.count == 0) return;
+    begin(writer, "files");
+    file_pool_write(&writer->w, &writer->files);
+    end(writer);
+}
+
 static void write_program(struct writer *writer, const char *key, const struct program_copy *program)
 {
     if (program == NULL) return;
     json_put_key(&writer->w, key);
     json_begin_object(&writer->w);
-    fields_write(&writer->w, program_copy_fields(), program);
+    struct program_copy rest = *program;
+    if (writer->files.by_content.count > 0) {
+        spec_write_pooled_files(&writer->w, "shared_files", &program->pipeline.files, &writer->files);
+        rest.pipeline.files = (struct label_list){0};
+    }
+    fields_write(&writer->w, program_copy_fields(), &rest);
     json_end_object(&writer->w);
 }
 
@@ -155,7 +183,9 @@ static void write_all(struct writer *writer, const struct control *c)
     write_map(writer, "connector", connector_fields(), &c->connectors);
     write_map(writer, "migration", migration_fields(), &c->migrations);
     MAP_EACH (entry, &c->groups) write_group(writer, entry->value);
+    if (control_format(c) >= 11) write_files(writer, c);
     MAP_EACH (entry, &c->instances) write_instance(writer, entry->value);
+    file_pool_free(&writer->files);
     MAP_EACH (entry, &c->workers) write_lists(writer, entry->value);
     write_attention(writer, c);
     LIST_EACH (node, &c->requests_by_age)

@@ -16,6 +16,7 @@
 struct reader {
     struct text_builder *why;
     bool is_stored; /* The spec was accepted earlier, possibly by another version. Check only its structure. */
+    struct text_list shared; /* The shared texts that the indexes in `files` refer to. */
     char where[64]; /* Path prefix for errors, such as "pipelines[3]." or "". */
 };
 
@@ -116,19 +117,44 @@ static int read_labels(struct reader *r, const struct json *object, const char *
     return reject(r, ERR_TOO_BIG, key, "has more than 32 labels");
 }
 
+static int read_contents(struct reader *r, const struct json *files, struct label_list *out)
+{
+    static const char problem[] = "must be an object with string values, or with indexes into the group's shared_files";
+    if (files == NULL) return 0;
+    if (!json_is(files, JSON_OBJECT)) return reject(r, ERR_TYPE, "files", problem);
+    out->items = mem_zalloc_array(json_count(files), sizeof *out->items);
+    for (const struct json *file = json_first(files); file != NULL; file = json_next(file)) {
+        struct text text;
+        uint64_t index = 0;
+        bool is_text = json_as_text(file, &text) == 0;
+        if (!is_text && (json_as_u64(file, &index) != 0 || index >= r->shared.count))
+            return reject(r, ERR_TYPE, "files", problem);
+        out->items[out->count++] = (struct label){
+            mem_strdup(json_key(file)), is_text ? shared_text_new(text) : shared_text_retain(r->shared.items[index])};
+    }
+    labels_sort(out);
+    return 0;
+}
+
 static int read_files(struct reader *r, const struct json *object, struct label_list *out)
 {
     OWNED(text_builder) encoded = {0};
-    int rc = read_strings(r, object, "files", out);
+    int rc = read_contents(r, field_of(object, "files"), out);
     if (rc != 0 || r->is_stored) return rc;
     if (out->count > LIMIT_BUNDLE_FILES_MAX) return reject(r, ERR_TOO_BIG, "files", "has more than 256 entries");
-    for (uint32_t i = 0; i < out->count; i++) {
+    for (uint32_t i = 0; i < out->count && encoded.length <= LIMIT_BUNDLE_BYTES_MAX; i++) {
         json_append_text(&encoded, text_of(out->items[i].key));
         json_append_text(&encoded, text_of(out->items[i].value));
     }
     if (encoded.length <= LIMIT_BUNDLE_BYTES_MAX) return 0;
     return reject(r, ERR_TOO_BIG, "files",
                   "exceeds 900 KiB; remove unused columns, or publish the rows as retained messages");
+}
+
+int spec_read_stored_files(struct label_list *out, const struct json *files, struct text_list shared)
+{
+    OWNED(text_builder) why = {0};
+    return read_contents(&(struct reader){.why = &why, .shared = shared}, files, out);
 }
 
 int spec_parse_files(struct label_list *out, const struct json *object, struct text_builder *why)
@@ -445,6 +471,9 @@ static int read_body(struct reader *r, const struct json *body, const char *path
 {
     if (!json_is(body, JSON_OBJECT)) return reject(r, ERR_TYPE, "", "the specification must be an object");
     int rc = read_name(r, body, path_name, spec);
+    spec->shares_files = field_of(body, "shared_files") != NULL;
+    if (rc == 0 && spec->shares_files && shared_texts_read(field_of(body, "shared_files"), &r->shared) != 0)
+        rc = reject(r, ERR_TYPE, "shared_files", "must be a list of strings");
     if (rc == 0) rc = read_pipelines(r, body, spec, names);
     if (rc == 0) rc = read_routes(r, body, spec, names);
     if (rc == 0) rc = read_dead_letter(r, body, spec);
@@ -457,6 +486,7 @@ static int read_spec(struct reader *r, struct spec **out, const struct json *bod
     struct map names = {0};
     int rc = read_body(r, body, path_name, spec, &names);
     map_free(&names);
+    shared_texts_free(&r->shared);
     if (rc != 0)
         spec_free(spec);
     else
@@ -489,7 +519,7 @@ static int check_state_fields(const struct json *pipelines, struct text_builder 
 
 int spec_check_fields(const struct json *body, struct text_builder *why)
 {
-    int rc = known_fields_check(body, "name pipelines routes dead_letter", "", why);
+    int rc = known_fields_check(body, "name pipelines routes dead_letter shared_files", "", why);
     if (rc == 0)
         rc = known_fields_check_list(
             json_get(body, "pipelines"),
@@ -578,7 +608,7 @@ static void free_pipeline(struct spec_pipeline *pipeline)
     free(pipeline->name);
     free(pipeline->source);
     free(pipeline->rule);
-    labels_free(&pipeline->files);
+    spec_files_free(&pipeline->files);
     free(pipeline->worker_affinity);
     labels_free(&pipeline->worker_selector);
     free(pipeline->partition_key);
