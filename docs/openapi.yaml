@@ -620,8 +620,8 @@ coordinator:
     tag: pipeline-groups
     description: >-
       Stores one pipeline, and otherwise behaves like a PUT of the group. The rest of the spec is kept, even if other
-      clients change it at the same time. The spec is limited to 1 MiB. If the body is a program, the pipeline keeps its
-      settings and data files.
+      clients change it at the same time. The [size limits](../groups.md#shared-files) of the group apply. If the body is a
+      program, the pipeline keeps its settings and data files.
     headers: [if-match, if-none-match]
     request: SpecPipelineUpdate
     responses: {200: [Group, Plan], 201: [Group, Plan]}
@@ -1476,10 +1476,14 @@ schemas:
       pipelines: {items: SpecPipeline, minItems: 1, maxItems: LIMIT_PIPELINES_PER_GROUP_MAX}
       routes: [{items: Route, maxItems: LIMIT_ROUTES_PER_GROUP_MAX}, "null"]
       dead_letter: [{properties: {connector: string, topic: string}, optional: [topic]}, "null"]
-    optional: [routes, dead_letter]
+      shared_files: [{items: string}, "null"]
+    optional: [routes, dead_letter, shared_files]
     describe:
       name: Unique in the cluster. It must not be a UUID.
       dead_letter: The destination of [dead letters](../dead-letters.md).
+      shared_files: >-
+        The contents of [files that several pipelines use](../groups.md#shared-files). A response has this field only if
+        the spec would otherwise exceed 1 MiB.
   SpecUpdate:
     description: "`name` is optional, and must match the path."
     extends: Spec
@@ -1488,7 +1492,7 @@ schemas:
     properties:
       name: *name
       source: string
-      files: [{additionalProperties: string}, "null"]
+      files: [{additionalProperties: [string, integer]}, "null"]
       worker_affinity: [string, "null"]
       worker_selector: [{additionalProperties: string}, "null"]
       replicas: [{type: integer, minimum: 0, maximum: LIMIT_REPLICAS_MAX}, "null"]
@@ -1506,7 +1510,8 @@ schemas:
       source: The VPL program. It can use the cluster's connectors without declaring them.
       files: >-
         The content of each [table file](../vpl/tables.md#file-tables) by name, up to 900 KiB in total. A [Protobuf
-        schema](../vpl/formats.md#protobuf) is given in base64. `perun apply` fills it in.
+        schema](../vpl/formats.md#protobuf) is given in base64. In the spec of a group, an integer is an index into
+        `shared_files`. `perun apply` fills it in.
       worker_affinity: The preferred worker, which is used if it is ready and has capacity. A change moves the pipeline.
       worker_selector: The labels that a worker must have.
       replicas: >-

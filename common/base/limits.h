@@ -75,7 +75,8 @@
 #define LIMIT_BUNDLE_BYTES_MAX (900u << 10)
 #define LIMIT_BUNDLE_FILES_MAX 256u
 /* The data files of a group, counted once for each pipeline that uses them. A group stores equal files once, but each
- * pipeline compiles its own tables, and all of them must fit within LIMIT_COMPILE_CPU_S and LIMIT_COMPILE_MEMORY_BYTES. */
+ * pipeline compiles its own tables, and all of them must fit within LIMIT_COMPILE_CPU_S and LIMIT_COMPILE_MEMORY_BYTES.
+ */
 #define LIMIT_GROUP_LOADED_BYTES_MAX (32u << 20)
 #define LIMIT_TABLE_FILE_ROWS_MAX 200000u
 /* Total size of a program's table rows as JSON objects, each of which repeats the column names. */

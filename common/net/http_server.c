@@ -192,8 +192,7 @@ static bool check_body_size(struct http_connection *hc)
 {
     if (hc->request->body.length + hc->body.left <= hc->request->body_bytes_max) return true;
     char text[128];
-    (void)snprintf(text, sizeof text, "the request body has %s%llu bytes, but the limit is %zu bytes",
-                   hc->request->head.is_chunked ? "at least " : "",
+    (void)snprintf(text, sizeof text, "the request body has at least %llu bytes, but the limit is %zu bytes",
                    (unsigned long long)(hc->request->body.length + hc->body.left), (size_t)hc->request->body_bytes_max);
     http_refuse(hc, &(struct http_problem){.status = 413, .code = "body_too_large", .text = text},
                 hc->request->body_bytes_max);

@@ -1,6 +1,7 @@
 /* HTTP calls for the REST fallback and for probing whether the home coordinator is ready. */
 #include "worker/agent/agent_internal.h"
 
+#define ASSIGNMENTS_BYTES_MAX (1u << 30) /* Each assignment in a response has its own copy of its files. */
 #define WORKERS_PATH "/api/v1/cluster/workers/"
 
 struct rest_reply {
@@ -49,6 +50,7 @@ static void post(struct agent *agent, const char *url, const char *path, struct 
                                                                      .headers_count = agent->api_key == NULL ? 0 : 1,
                                                                      .content_type = "application/json",
                                                                      .body = body,
+                                                                     .response_bytes_max = ASSIGNMENTS_BYTES_MAX,
                                                                      .timeout_ms = REST_TIMEOUT_MS,
                                                                      .on_done = on_done,
                                                                      .arg = agent});

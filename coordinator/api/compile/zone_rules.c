@@ -10,8 +10,7 @@ static void add_zone(struct label_list *files, struct text name, struct text rul
     text_append_format(&key, PROGRAM_ZONE_FILE_PREFIX "%.*s", TEXT_ARGS(name));
     if (label_get(files, text_builder_cstr(&key)) != NULL) return;
     files->items = mem_realloc_array(files->items, files->count + 1, sizeof *files->items);
-    files->items[files->count++] =
-        (struct label){.key = text_builder_take(&key), .value = shared_text_new(rules)};
+    files->items[files->count++] = (struct label){.key = text_builder_take(&key), .value = shared_text_new(rules)};
     labels_sort(files);
 }
 

@@ -275,10 +275,17 @@ static const struct {
     const char *type;
     int (*read)(struct control *c, const struct json *line);
 } readers[] = {
-    {"control", read_control},     {"scaling", read_scaling},     {"member", read_member},
-    {"worker", read_worker},       {"removed", read_removed},     {"connector", read_connector},
-    {"migration", read_migration}, {"lists", read_lists},
-    {"event", read_event},         {"attention", read_attention}, {"request", idempotency_restore},
+    {"control", read_control},
+    {"scaling", read_scaling},
+    {"member", read_member},
+    {"worker", read_worker},
+    {"removed", read_removed},
+    {"connector", read_connector},
+    {"migration", read_migration},
+    {"lists", read_lists},
+    {"event", read_event},
+    {"attention", read_attention},
+    {"request", idempotency_restore},
     {"retention", read_retention},
 };
 
@@ -289,7 +296,8 @@ static int read_line(struct control *c, struct text source, uint32_t *lines_left
     if (json_parse_bounded(&line, source, UINT32_MAX, &why) != 0) return ERR_CORRUPT;
     const char *type = json_text_or(line, "t", "");
     int rc = strcmp(type, "group") == 0 ? read_group(c, line, lines_left) : ERR_CORRUPT;
-    if (strcmp(type, "files") == 0 && files->items == NULL) rc = shared_texts_read(json_get(line, "shared_files"), files);
+    if (strcmp(type, "files") == 0 && files->items == NULL)
+        rc = shared_texts_read(json_get(line, "shared_files"), files);
     if (strcmp(type, "instance") == 0) rc = read_instance(c, line, *files);
     for (size_t i = 0; i < ARRAY_COUNT(readers); i++)
         if (strcmp(readers[i].type, type) == 0) rc = readers[i].read(c, line);

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
+#include "coordinator/control/state/formats.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -28,10 +29,13 @@ static void random_put(struct world *w, struct rng *rng)
     struct text_builder spec = {0};
     uint64_t pipelines = 1 + rng_below(rng, 4);
     text_append_format(&spec, "{'name':'%s','pipelines':[", pick(rng, group_names, ARRAY_COUNT(group_names)));
+    static const char *const files[] = {"", "'a.csv':'one'", "'a.csv':'two','b.csv':'one'", "'a.csv':0,'b.csv':1"};
+    bool may_share = control_format(w->control) >= 11;
     for (uint64_t i = 0; i < pipelines; i++)
-        text_append_format(&spec, "%s{'name':'p%u','source':'s%u','replicas':%u}", i == 0 ? "" : ",", (unsigned)i,
-                           (unsigned)rng_below(rng, 3), (unsigned)rng_below(rng, 4));
-    text_append_cstr(&spec, "]}");
+        text_append_format(&spec, "%s{'name':'p%u','source':'s%u','replicas':%u,'files':{%s}}", i == 0 ? "" : ",",
+                           (unsigned)i, (unsigned)rng_below(rng, 3), (unsigned)rng_below(rng, 4),
+                           pick(rng, files, ARRAY_COUNT(files) - !may_share));
+    text_append_cstr(&spec, may_share ? "],'shared_files':['one','']}" : "]}");
     (void)!world_put(w, text_builder_cstr(&spec), rng_below(rng, 2) == 0 ? "mq" : NULL);
     text_builder_free(&spec);
 }
@@ -176,6 +180,7 @@ static uint64_t play(uint64_t seed, uint32_t steps, uint32_t restart_every)
     rng_init(&rng, seed);
     (void)!world_connector(&w, "mq", "b1");
     for (uint32_t i = 1; i <= steps; i++) {
+        if (i == steps / 2) w.control->raised_format = 11;
         random_step(&w, &rng);
         check_state(w.control);
         if (restart_every != 0 && i % restart_every == 0 && !restart(&w))
