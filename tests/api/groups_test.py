@@ -438,4 +438,5 @@ def test_pipelines_cannot_grow_a_group_beyond_the_size_of_a_request(cluster):
     api = api_of(cluster)
     large = {"source": SOURCE, "files": {"padding": "x" * 600000}}
     api.put("pipelines/grp/px", large).require_success()
-    assert "exceeds 1 MiB" in assert_error(api.put("pipelines/grp/py", large), 422, "invalid_spec")["error"]
+    other = {"source": SOURCE, "files": {"padding": "y" * 600000}}
+    assert "exceeds 1 MiB" in assert_error(api.put("pipelines/grp/py", other), 422, "invalid_spec")["error"]
