@@ -40,7 +40,7 @@ struct reader {
 
 static bool is_program(const char *path)
 {
-    return text_ends_with(text_of(path), ".vpl");
+    return input_has_extension(path, ".vpl");
 }
 
 static bool is_directory(const char *path)
@@ -298,14 +298,13 @@ static void read_rules(struct reader *r)
 /* True if the pipeline's file would be in the folder `path`, or would be next to the rule `path` but is gone. */
 static bool is_in_scope_of(const struct deployed_pipeline *p, const char *path)
 {
-    OWNED(text_builder) file = {0};
     bool is_folder = is_directory(path);
     char *name = is_folder ? name_of_folder(path) : input_folder_name(path);
-    text_append_format(&file, "%s.vpl", p->rule_name);
-    char *sibling = input_resolve_path(path, file.data);
+    char *stem = input_resolve_path(path, p->rule_name), *sibling = input_with_extension(text_of(stem), ".vpl");
     bool is_in_scope = is_folder ? strcmp(name, p->rule_group) == 0 || strcmp(name, p->rule_root) == 0
                                  : is_program(path) && strcmp(name, p->rule_group) == 0 && access(sibling, F_OK) != 0;
     free(sibling);
+    free(stem);
     free(name);
     return is_in_scope;
 }

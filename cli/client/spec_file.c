@@ -146,7 +146,8 @@ static int add_connector(struct spec_items *items, const struct json *connector,
     struct spec_item *item = spec_items_add(items, true, json_text_or(connector, "name", ""), path);
     json_put_value(&w, connector);
     item->body = text_builder_take(&body);
-    return json_parse_trusted(&parts_add(&item->parts, PART_CONNECTOR, item->name, path)->content, text_of(item->body));
+    return json_parse(&parts_add(&item->parts, PART_CONNECTOR, item->name, path)->content, text_of(item->body),
+                      &(struct json_error){0});
 }
 
 #define EXPECTED_FORMAT \
@@ -187,7 +188,7 @@ int spec_file_read(struct spec_items *items, const char *path, bool is_merged)
 {
     OWNED(text_builder) source = {0}, why = {0};
     struct file file = {.path = path, .is_merged = is_merged};
-    int rc = input_read(path, INPUT_BYTES_MAX, &source);
+    int rc = input_read_bytes(path, INPUT_BYTES_MAX, &source);
     if (rc == 0) rc = variables_each_document(text_builder_view(&source), path, add_document, &file, &why);
     if (why.length > 0) fprintf(stderr, "perun: %s\n", why.data);
     for (size_t i = 0; i < file.items.count && rc == 0; i++) (void)insert_item(items, file.items.items[i]);
@@ -198,8 +199,8 @@ int spec_file_read(struct spec_items *items, const char *path, bool is_merged)
 
 bool spec_file_has_suffix(const char *path)
 {
-    const char *end = strrchr(path, '.');
-    return end != NULL && (strcmp(end, ".json") == 0 || strcmp(end, ".yaml") == 0 || strcmp(end, ".yml") == 0);
+    return input_has_extension(path, ".json") || input_has_extension(path, ".yaml") ||
+           input_has_extension(path, ".yml");
 }
 
 struct use_search {

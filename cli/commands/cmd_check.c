@@ -5,6 +5,7 @@
 #include "cli/client/folders.h"
 #include "cli/client/rules.h"
 #include "cli/core/commands.h"
+#include "cli/core/input.h"
 #include "cli/local/known_connectors.h"
 #include "cli/local/program_file.h"
 #include "common/base/limits.h"
@@ -227,7 +228,7 @@ static bool has_one_folder(const struct option_rest *rest)
     size_t length = slash == NULL ? 0 : (size_t)(slash + 1 - first);
     for (size_t i = 0; i < rest->positional_count && rest->positional_count > 1; i++) {
         const char *path = rest->positional[i];
-        if (!text_ends_with(text_of(path), ".vpl") || strncmp(path, first, length) != 0 ||
+        if (!input_has_extension(path, ".vpl") || strncmp(path, first, length) != 0 ||
             strchr(path + length, '/') != NULL)
             return false;
     }
