@@ -128,10 +128,11 @@ static void apply(struct pipeline *p, struct action a)
 static bool restore_twin(struct twins *t)
 {
     OWNED(bytes_buffer) state = {0};
+    for (uint32_t i = 0; i < 2; i++) pipeline_set_legacy(t->pipelines[i], t->is_legacy);
     pipeline_write_state(t->pipelines[1], &state);
     pipeline_free(t->pipelines[1]);
     t->pipelines[1] = create(t, t->program, 1);
-    for (uint32_t i = 0; i < 2; i++) pipeline_set_legacy(t->pipelines[i], t->is_legacy);
+    pipeline_set_legacy(t->pipelines[1], t->is_legacy);
     for (uint32_t i = 0; i < 2; i++) text_builder_clear(&t->outputs[i]);
     return pipeline_replace_state(t->pipelines[1], bytes_buffer_view(&state)) == 0;
 }
