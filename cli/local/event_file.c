@@ -104,8 +104,9 @@ static void select_columns(struct event_file *file, const struct event_file_flag
             names[COLUMN_TIME] = find_column(csv, usual_times[i]);
     }
     file->has_arrival_times = names[COLUMN_TIME].length > 0;
-    for (uint32_t i = 0; i < program->streams_count && !file->has_arrival_times; i++)
-        file->lacks_times |= program_stream_is_stateful(&program->streams[i]);
+    for (uint32_t i = 0; i < program->streams_count; i++)
+        if (program_stream_is_stateful(&program->streams[i]))
+            *(file->has_arrival_times ? &file->requires_times : &file->lacks_times) = true;
     file->columns.time_pattern = text_of(flags->time_format);
     file->columns.time_unit = PROGRAM_TIME_DETECTED;
     if (flags->time_unit != NULL) file->columns.time_unit = program_find_time_unit(text_of(flags->time_unit));

@@ -21,7 +21,7 @@ struct event_file {
     struct event_sort *sort; /* NULL if the events are read in file order. */
     uint64_t sorted, returned; /* Numbers of events. */
     bool lacks_times; /* The program is stateful and uses arrival time, but no event has had one. */
-    bool requires_times; /* The time column was named by a flag, or is that of a recording. */
+    bool requires_times; /* The time column was named by a flag, is that of a recording, or drives a stateful rule. */
     uint64_t untimed, first_untimed_line;
 };
 

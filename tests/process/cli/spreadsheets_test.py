@@ -259,3 +259,9 @@ def test_a_timer_sends_a_command_to_each_row_of_the_largest_table(tmp_path):
         tmp_path, "id\n" + "\n".join(ids), "stream S = timer(1m).unnest(T).emit(x: id)", "@0s >a {}\n@61s >a {}\n"
     )
     assert values(result) == ids
+
+
+def test_a_stateful_rule_fails_on_local_dates(tmp_path):
+    files = {"r.vpl": BROKER + SOURCE + ".partition_by().window(1h).aggregate(x: sum(v))", "e.csv": "time;v\n05.03.2026 06:00;1\n"}
+    result = run(tmp_path, files, "simulate", "r.vpl", "e.csv")
+    assert result.returncode == 1 and "--time-format" in result.stderr
