@@ -5,6 +5,7 @@
 #include "cli/core/pipeline_name.h"
 #include "cli/ui/screen.h"
 #include "cli/ui/table.h"
+#include "common/base/console.h"
 #include "common/base/mem.h"
 
 #define EVENTS_SHOWN 20u
@@ -47,7 +48,7 @@ static void print_text(struct text text, int indent)
 {
     OWNED(text_builder) safe = {0};
     struct text line, rest;
-    screen_append_sanitized(&safe, text, true);
+    console_append_sanitized(&safe, text, true);
     for (text = text_builder_view(&safe); text_cut(text, '\n', &line, &rest); text = rest)
         printf("%.*s\n%*s", TEXT_ARGS(line), rest.length == 0 ? 0 : indent, "");
     printf("%.*s", TEXT_ARGS(text));

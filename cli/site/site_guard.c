@@ -53,6 +53,8 @@ static void protect(struct site_guard *guard, const char *path, const char *reas
     if (append_key(&own, path, "")) map_put_cstr(&guard->reasons, own.data, (void *)(uintptr_t)reason);
     if (resolved != NULL && append_name_key(&name, resolved))
         map_put_cstr(&guard->reasons, name.data, (void *)(uintptr_t)reason);
+    else if (resolved != NULL) /* The folder is missing, and a sink could create it. */
+        map_put_cstr(&guard->reasons, resolved, (void *)(uintptr_t)reason);
     free(resolved);
 }
 
@@ -85,6 +87,7 @@ static const char *find_reason(const struct site_guard *guard, const char *path)
 {
     OWNED(text_builder) own = {0}, name = {0};
     const char *reason = append_key(&own, path, "") ? map_get_cstr(&guard->reasons, own.data) : NULL;
+    if (reason == NULL) reason = map_get_cstr(&guard->reasons, path);
     return reason == NULL && append_name_key(&name, path) ? map_get_cstr(&guard->reasons, name.data) : reason;
 }
 

@@ -59,28 +59,11 @@ size_t screen_fit(struct text text, size_t columns, size_t *used)
     return at;
 }
 
-void screen_append_sanitized(struct text_builder *out, struct text text, bool keep_whitespace)
-{
-    char escaped[TEXT_ESCAPED_BYTES];
-    for (size_t at = 0, bytes; at < text.length; at += bytes == 0 ? 1 : bytes) {
-        struct text rest = text_slice(text.data + at, text.length - at);
-        unsigned char first = (unsigned char)rest.data[0];
-        bool is_kept = keep_whitespace && (first == '\n' || first == '\t' || text_starts_with(rest, "\r\n"));
-        bytes = utf8_length(rest.data, rest.data + rest.length);
-        if (text_escape_control(rest, escaped) > 0)
-            text_append_cstr(out, escaped);
-        else if (bytes == 0 || first == 0x7f || (first < ' ' && !is_kept))
-            text_append_char(out, '?');
-        else
-            text_append(out, text_slice(rest.data, bytes));
-    }
-}
-
 void screen_sanitize(struct text_builder *line)
 {
     OWNED(text_builder) original = *line;
     *line = (struct text_builder){0};
-    screen_append_sanitized(line, text_builder_view(&original), false);
+    console_append_sanitized(line, text_builder_view(&original), false);
 }
 
 /* ---- Sanitizing wrappers for stdout and stderr ---- */
@@ -120,7 +103,7 @@ static ssize_t write_sanitized(void *arg, const char *data, size_t length)
     size_t whole = all.length - unfinished_bytes(text_builder_view(&all));
     sanitizer->pending = (struct text_builder){0};
     if (whole < all.length) text_append(&sanitizer->pending, text_slice(all.data + whole, all.length - whole));
-    screen_append_sanitized(&shown, text_slice(all.data, whole), true);
+    console_append_sanitized(&shown, text_slice(all.data, whole), true);
     return write_text(sanitizer->fd, text_builder_view(&shown)) ? (ssize_t)length : 0;
 }
 
@@ -296,7 +279,7 @@ void screen_draw(struct text frame)
         (void)text_cut(frame, '\n', &line, &frame);
         (void)text_cut(before, '\n', &old, &before);
         text_builder_clear(&new);
-        screen_append_sanitized(&new, line, false);
+        console_append_sanitized(&new, line, false);
         line = text_slice(text_builder_cstr(&new), screen_fit(text_builder_view(&new), columns, &used));
         append_change(&out, row, old, line);
         text_append_format(&next, "%.*s\n", TEXT_ARGS(line));

@@ -21,8 +21,6 @@ void screen_append_truncated(struct text_builder *out, struct text text, size_t 
 /* Sanitizes untrusted text so that it cannot inject terminal escape sequences. ASCII control characters and invalid
  * UTF-8 become "?". Unicode control characters become escapes such as "\u202e". */
 void screen_sanitize(struct text_builder *line);
-/* Appends a sanitized copy of `text`. Tabs and line endings are preserved if keep_whitespace is set. */
-void screen_append_sanitized(struct text_builder *out, struct text text, bool keep_whitespace);
 /* Wraps stdout and stderr so that all further terminal output is sanitized, except for tabs and line endings. Output to
  * files and pipes is unchanged. Standard error then prints through common/base/console.h. */
 void screen_install_sanitizer(void);

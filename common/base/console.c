@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "common/base/limits.h"
+#include "common/base/utf8.h"
 
 #define FLUSH_POLL_MS 2
 #define FLUSH_IDLE_MS_MAX 1000
@@ -130,6 +131,23 @@ static void dequeue(struct stream *stream) /* Requires the lock. */
     free(chunk);
 }
 
+void console_append_sanitized(struct text_builder *out, struct text text, bool keep_whitespace)
+{
+    char escaped[TEXT_ESCAPED_BYTES];
+    for (size_t at = 0, bytes; at < text.length; at += bytes == 0 ? 1 : bytes) {
+        struct text rest = text_slice(text.data + at, text.length - at);
+        unsigned char first = (unsigned char)rest.data[0];
+        bool is_kept = keep_whitespace && (first == '\n' || first == '\t' || text_starts_with(rest, "\r\n"));
+        bytes = utf8_length(rest.data, rest.data + rest.length);
+        if (text_escape_control(rest, escaped) > 0)
+            text_append_cstr(out, escaped);
+        else if (bytes == 0 || first == 0x7f || (first < ' ' && !is_kept))
+            text_append_char(out, '?');
+        else
+            text_append(out, text_slice(rest.data, bytes));
+    }
+}
+
 static void *write_queue(void *arg)
 {
     for (struct stream *stream = arg;;) {
@@ -138,7 +156,10 @@ static void *write_queue(void *arg)
         struct chunk *chunk = stream->first;
         pthread_mutex_unlock(&stream->lock);
 
-        int error = write_all(stream->fd, text_slice(chunk->data, chunk->length));
+        OWNED(text_builder) shown = {0};
+        struct text text = text_slice(chunk->data, chunk->length);
+        if (stream->fd == STDOUT_FILENO && isatty(stream->fd)) console_append_sanitized(&shown, text, true);
+        int error = write_all(stream->fd, shown.length > 0 ? text_builder_view(&shown) : text);
 
         uint64_t lines = chunk->lines;
         pthread_mutex_lock(&stream->lock);

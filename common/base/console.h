@@ -21,6 +21,9 @@ void console_start(console_skip_fn on_skip);
 /* Copies `text`, which is later written in one piece. Skips and counts its lines if the queue is full or the write
  * fails. Other descriptors are written directly. */
 void console_print(int fd, struct text text);
+/* Appends a copy of `text` that cannot control a terminal. ASCII control characters and invalid UTF-8 become "?", and
+ * other controls become escapes. Text for a terminal on standard output passes through this function by itself. */
+void console_append_sanitized(struct text_builder *out, struct text text, bool keep_whitespace);
 uint64_t console_skipped_lines(void); /* The sum of both streams. */
 /* Waits until the queues are empty, but not for a stream that accepts nothing for a second. */
 void console_flush(void);

@@ -78,6 +78,19 @@ static int fail(struct text_builder *why, int rc, const char *reason)
     return rc;
 }
 
+int workdir_fail(struct text_builder *why)
+{
+    return fail(why, ERR_IO, strerror(errno));
+}
+
+/* Another attempt cannot succeed if the file system refuses the path itself. */
+static int fail_on_path(struct text_builder *why)
+{
+    bool is_permanent =
+        errno == ENOTDIR || errno == ENAMETOOLONG || errno == ELOOP || errno == EINVAL || errno == EILSEQ;
+    return fail(why, is_permanent ? ERR_FORBIDDEN : ERR_IO, strerror(errno));
+}
+
 /* A hard link can lead out of the directory, and a pipe or a device passes the results to another program. */
 static int check_status(const struct stat *status, struct text_builder *why)
 {
@@ -96,7 +109,7 @@ static int find_target(struct target *out, const struct workdir *workdir, const 
     text_append_cstr(&joined, path);
     if ((out->root = workdir_resolve(workdir->path)) == NULL ||
         (out->file = workdir_resolve(text_builder_cstr(&joined))) == NULL)
-        return fail(why, ERR_IO, strerror(errno));
+        return fail_on_path(why);
     size_t length = strcmp(out->root, "/") == 0 ? 0 : strlen(out->root);
     if (strncmp(out->file, out->root, length) != 0 || out->file[length] != '/')
         return fail(why, ERR_FORBIDDEN, "it leads out of --workdir; choose another path, or change --workdir");
@@ -105,7 +118,7 @@ static int find_target(struct target *out, const struct workdir *workdir, const 
         return fail(why, ERR_FORBIDDEN, "it leads to a hidden file; use names that do not begin with a dot");
     const char *reason = workdir->protection == NULL ? NULL : workdir->protection(workdir->self, out->file);
     if (reason != NULL) return fail(why, ERR_FORBIDDEN, reason);
-    return lstat(out->file, &status) == 0 ? check_status(&status, why) : 0;
+    return lstat(out->file, &status) == 0 ? check_status(&status, why) : errno == ENOENT ? 0 : fail_on_path(why);
 }
 
 int workdir_check(const struct workdir *workdir, const char *path, struct text_builder *why)
@@ -118,19 +131,18 @@ int workdir_check(const struct workdir *workdir, const char *path, struct text_b
 
 /* ---- Opening ---- */
 
-/* Opens a resolved path. O_NONBLOCK keeps a pipe that has just replaced the file from blocking the thread. */
-static int open_without_links(const char *path)
+/* Opens the folder of the file. A missing --workdir is not created, because its disk may not be mounted yet. */
+static int open_folder(struct target *target)
 {
-    const int directory_flags = O_PATH | O_DIRECTORY,
-              file_flags = O_WRONLY | O_CREAT | O_APPEND | O_NONBLOCK | O_NOCTTY;
-    struct text name, rest = text_of(path + 1);
-    int fd = open("/", directory_flags | O_CLOEXEC);
-    for (bool is_directory = true; is_directory && fd >= 0;) {
-        is_directory = text_cut(rest, '/', &name, &rest);
-        char *component = mem_strndup(name.data, name.length);
-        int next = openat(fd, component, (is_directory ? directory_flags : file_flags) | O_NOFOLLOW | O_CLOEXEC, 0644);
+    const int flags = O_PATH | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC;
+    int fd = open("/", flags);
+    for (char *name = target->file + 1, *end; fd >= 0 && (end = strchr(name, '/')) != NULL; name = end + 1) {
+        *end = '\0';
+        int next = openat(fd, name, flags);
+        if (next < 0 && errno == ENOENT && name > target->inside && (mkdirat(fd, name, 0755) == 0 || errno == EEXIST))
+            next = openat(fd, name, flags);
         int error = errno;
-        free(component);
+        *end = '/';
         (void)close(fd);
         fd = next;
         errno = error;
@@ -138,19 +150,29 @@ static int open_without_links(const char *path)
     return fd;
 }
 
-int workdir_open(const struct workdir *workdir, const char *path, int *fd, struct text_builder *why)
+/* O_NONBLOCK keeps a pipe that has just replaced the file from blocking the thread. */
+int workdir_open(const struct workdir *workdir, const char *path, struct workdir_file *out, struct text_builder *why)
 {
+    const int flags = O_RDWR | O_CREAT | O_APPEND | O_NONBLOCK | O_NOCTTY | O_NOFOLLOW | O_CLOEXEC;
     OWNED(target) target = {0};
-    struct stat status;
     int rc = find_target(&target, workdir, path, why);
     if (rc != 0) return rc;
-    int opened = open_without_links(target.file);
-    rc = opened < 0 || fstat(opened, &status) != 0 ? fail(why, ERR_IO, strerror(errno)) : check_status(&status, why);
+    struct workdir_file file = {.workdir = workdir, .name = mem_strdup(strrchr(target.file, '/') + 1)};
+    file.folder = open_folder(&target);
+    file.fd = file.folder < 0 ? -1 : openat(file.folder, file.name, flags, 0644);
+    rc = file.fd < 0 || fstat(file.fd, &file.status) != 0 ? fail_on_path(why) : check_status(&file.status, why);
     if (rc == 0)
-        *fd = opened;
-    else if (opened >= 0)
-        (void)close(opened);
+        *out = file;
+    else
+        workdir_file_free(&file);
     return rc;
+}
+
+void workdir_file_free(struct workdir_file *file)
+{
+    if (file->name != NULL && file->fd >= 0) (void)close(file->fd);
+    if (file->name != NULL && file->folder >= 0) (void)close(file->folder);
+    free(file->name);
 }
 
 /* ---- Free space ---- */
@@ -162,10 +184,11 @@ static bool is_low(const struct statvfs *disk, size_t bytes)
 
 /* Device numbers cannot identify a file system, because its subvolumes and overlays have their own. Two directories
  * count as sharing one if they report the same size, and both are low on space. */
-int workdir_check_space(const struct workdir *workdir, int fd, size_t bytes, struct text_builder *why)
+int workdir_check_space(const struct workdir_file *file, size_t bytes, struct text_builder *why)
 {
+    const struct workdir *workdir = file->workdir;
     struct statvfs own, state;
-    if (workdir->state_dir == NULL || fstatvfs(fd, &own) != 0 || !is_low(&own, bytes) ||
+    if (workdir->state_dir == NULL || fstatvfs(file->fd, &own) != 0 || !is_low(&own, bytes) ||
         statvfs(workdir->state_dir, &state) != 0 || state.f_blocks != own.f_blocks || !is_low(&state, bytes))
         return 0;
     text_append_format(why,

@@ -2,6 +2,8 @@
  * such a path. These functions block, and may be used on any thread. */
 #pragma once
 
+#include <sys/stat.h>
+
 #include "common/base/err.h"
 #include "common/base/text.h"
 
@@ -20,9 +22,19 @@ char *workdir_resolve(const char *path);
 /* Returns ERR_FORBIDDEN, with the reason and the fix in *why, if a sink may not write `path`. A problem that could be
  * temporary, such as a missing directory, passes. A NULL `workdir` allows no file. */
 MUST_CHECK int workdir_check(const struct workdir *workdir, const char *path, struct text_builder *why);
-/* Checks `path`, creates the file if it is missing, and opens it for appending. The caller closes *fd. Returns
- * ERR_FORBIDDEN or ERR_IO with a description in *why. */
-MUST_CHECK int workdir_open(const struct workdir *workdir, const char *path, int *fd, struct text_builder *why);
-/* Returns ERR_FULL, with the reason and the fix in *why, if appending `bytes` to the open file would leave less than
+
+struct workdir_file {
+    const struct workdir *workdir;
+    int folder, fd; /* `fd` is open for reading and appending. */
+    char *name; /* Within `folder`. NULL if the file is not open. */
+    struct stat status;
+};
+/* Checks `path`, creates the file and its folders below the directory if they are missing, and opens it. Returns
+ * ERR_FORBIDDEN if the path is at fault and otherwise ERR_IO, with a description in *why. */
+MUST_CHECK int workdir_open(const struct workdir *workdir, const char *path, struct workdir_file *out,
+                            struct text_builder *why);
+void workdir_file_free(struct workdir_file *file); /* Closes the file. Accepts a zeroed struct. */
+int workdir_fail(struct text_builder *why); /* Describes errno, and returns ERR_IO. */
+/* Returns ERR_FULL, with the reason and the fix in *why, if appending `bytes` to the file would leave less than
  * LIMIT_BUFFER_FREE_DISK_BYTES on the file system of the state directory. */
-MUST_CHECK int workdir_check_space(const struct workdir *workdir, int fd, size_t bytes, struct text_builder *why);
+MUST_CHECK int workdir_check_space(const struct workdir_file *file, size_t bytes, struct text_builder *why);

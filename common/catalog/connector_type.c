@@ -3,6 +3,7 @@
 
 #include "common/base/topic.h"
 #include "common/catalog/connector_params.h"
+#include "common/catalog/file_syntax.h"
 #include "common/catalog/http_syntax.h"
 #include "common/catalog/kafka_syntax.h"
 #include "common/catalog/nats_syntax.h"
@@ -263,7 +264,11 @@ static const struct connector_type types[] = {
      .session = PARAMS("group_id"),
      .param_capabilities = log_capabilities,
      .has_conflict = has_kafka_conflict},
-    {.name = "file", .capabilities = CONNECTOR_LOCAL, .required = PARAMS("path")},
+    {.name = "file",
+     .capabilities = CONNECTOR_LOCAL,
+     .topics = &file_paths,
+     .to_args = PARAMS("path"),
+     .required = PARAMS("path")},
     {.name = "console", .capabilities = CONNECTOR_LOCAL},
 };
 

@@ -1,4 +1,5 @@
 /* Checks the parameters of .to that select and configure an output format. */
+#include "common/catalog/connector_type.h"
 #include "common/vpl/check/check.h"
 
 static const char *const point_params[] = {CHECK_POINT_PARAMS};
@@ -7,15 +8,15 @@ bool check_is_encoding_param(struct text name)
 {
     for (size_t i = 0; i < ARRAY_COUNT(point_params); i++)
         if (text_is(name, point_params[i])) return true;
-    return text_is(name, "format");
+    return text_is(name, "format") || text_is(name, "delimiter");
 }
 
 static bool check_encoder(struct checker *c, const struct arg *arg, uint8_t *format)
 {
     struct text name = {0};
-    const char *hint = "this build of perun can write \"json\"";
+    const char *hint = "this build of perun can write \"json\", \"csv\"";
     if (!check_param_text(c, arg, &name)) return false;
-    if (text_is(name, "json")) return true;
+    if (text_is(name, "json") || text_is(name, "csv")) return true;
     for (uint8_t i = 0; i < codec_types_count; i++) {
         if (codec_encoder(i) == NULL) continue;
         if (text_is(name, codec_types[i].name)) *format = i;
@@ -96,10 +97,66 @@ static void check_point(struct checker *c, struct stream_state *state, struct op
         sink->layout.copies_points &= check_find_arg(&op->args, point_params[i]) == NULL;
 }
 
+/* Returns an argument of .to, or else the connector's parameter of that name, or else an empty string. */
+static struct text setting_of(struct checker *c, const struct op *op, const struct connector_use *use, const char *name)
+{
+    const struct arg *arg = check_find_arg(&op->args, name);
+    struct text value = {0};
+    for (uint32_t i = 0; i < use->params.count; i++)
+        if (text_is(use->params.items[i].name, name)) value = use->params.items[i].value;
+    if (arg != NULL) (void)check_param_text(c, arg, &value);
+    return value;
+}
+
+static void check_csv(struct checker *c, struct stream_state *state, struct op *op, const struct connector_use *use)
+{
+    struct text delimiter = setting_of(c, op, use, "delimiter");
+    if (!text_is(setting_of(c, op, use, "format"), "csv")) {
+        if (delimiter.length > 0)
+            report(c->front, E022, op->name.at, "remove the parameter, or add `format: \"csv\"`",
+                   "parameter `delimiter` applies only to the format `csv`");
+        return;
+    }
+    if (use->kind.length > 0 && !text_is(use->kind, "file"))
+        report(c->front, E034, op->name.at, "use a `file` connector, or build the line with `payload: format(...)`",
+               "a `%.*s` connector cannot write the format `csv`", TEXT_ARGS(use->kind));
+    if (delimiter.length > 0 && !text_is(delimiter, ",") && !text_is(delimiter, ";"))
+        report(c->front, E034, op->name.at, "expected \",\" or \";\"", "invalid value for parameter `delimiter`");
+    op->sink.delimiter = text_is(delimiter, ";") ? ';' : ',';
+    if (state->scope.shape == NULL) return;
+    MAP_EACH (entry, &state->scope.shape->fields)
+        PUSH(c->front, &op->sink.fields, arena_text(&c->front->arena, text_slice(entry->key, entry->key_length)));
+}
+
+struct line_breaks {
+    struct checker *checker;
+    uint32_t count;
+    bool may_repeat;
+};
+
+static bool count_line_breaks(void *self, struct expr *expr)
+{
+    struct line_breaks *found = self;
+    struct constant value;
+    found->may_repeat |= expr->kind == EXPR_CALL && expr->builtin == BUILTIN_JOIN;
+    if (!check_constant(found->checker, expr, &value) || value.kind != CONSTANT_STRING) return true;
+    for (size_t i = 0; i < value.string.length; i++)
+        found->count += value.string.data[i] == '\n' || value.string.data[i] == '\r';
+    return false;
+}
+
 void check_encoding(struct checker *c, struct stream_state *state, struct op *op)
 {
     const struct arg *format = check_find_arg(&op->args, "format");
     if (format != NULL && !check_encoder(c, format, &op->sink.format)) return;
+    if (op->sink.connector != PROGRAM_NONE) {
+        const struct connector_use *use = &c->ast->uses.items[op->sink.connector];
+        struct line_breaks breaks = {.checker = c};
+        check_csv(c, state, op, use);
+        op->sink.is_local = connector_has_capability(use->kind, NULL, CONNECTOR_LOCAL);
+        if (op->sink.is_local) expr_visit(op->sink.payload, count_line_breaks, &breaks);
+        op->sink.line_breaks_max = breaks.may_repeat && breaks.count > 0 ? UINT32_MAX : breaks.count;
+    }
     if (codec_types[op->sink.format].traits & CODEC_WRITES_POINTS) {
         check_point(c, state, op);
         return;

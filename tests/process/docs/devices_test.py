@@ -144,7 +144,7 @@ class Building:
         connectors.write_text(connectors.read_text().replace("1883", str(self.broker.port)) + chat)
         kinds = {Tasmota: ["fan", "attic", "freezer"], Shelly: ["shelly-gate", "shelly-boiler"], Zigbee2Mqtt: ["z2m"]}
         self.devices = {name: kind(self.broker.port, name) for kind, names in kinds.items() for name in names}
-        self.site = RunProcess(folder, "site", "--watch", "--allow-state-reset")
+        self.site = RunProcess(folder, "site", "--watch", "--allow-state-reset", "--workdir", ".")
         stack.callback(self.broker.start().stop)
         for device in self.devices.values():
             stack.callback(device.power_off)
