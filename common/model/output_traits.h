@@ -10,6 +10,7 @@ struct output_traits {
     uint8_t has_computed_topic : 1; /* The topic contains event data. */
     /* The rules that key_hash follows. The engine sets OUTPUT_HASH_VERSION. Do not reuse lower numbers. */
     uint8_t hash_version : 2;
+    /* For file sinks. In outputs of earlier versions, these bits are 0. */
     uint8_t has_path : 1; /* The topic is the path of a file, which replaces the connector's path. */
     uint8_t is_row : 1; /* The payload is a JSON object, which a file sink writes as a CSV row. */
     uint8_t has_semicolons : 1; /* For a row that starts a new file. */

@@ -124,8 +124,10 @@ static void check_csv(struct checker *c, struct stream_state *state, struct op *
         report(c->front, E034, op->name.at, "expected \",\" or \";\"", "invalid value for parameter `delimiter`");
     op->sink.delimiter = text_is(delimiter, ";") ? ';' : ',';
     if (state->scope.shape == NULL) return;
-    MAP_EACH (entry, &state->scope.shape->fields)
-        PUSH(c->front, &op->sink.fields, arena_text(&c->front->arena, text_slice(entry->key, entry->key_length)));
+    MAP_EACH (entry, &state->scope.shape->fields) {
+        struct text field = arena_text(&c->front->arena, text_slice(entry->key, entry->key_length));
+        if (!text_is(field, "_partition")) PUSH(c->front, &op->sink.fields, field); /* The engine places it. */
+    }
 }
 
 struct line_breaks {

@@ -69,16 +69,27 @@ def local(*argv, source=None):
 
 
 def test_values_keep_their_meaning_with_both_delimiters(site):
-    fields = '.emit(gap, v, at: @2026-03-02T10:00:00Z, wait: 2s, nan: sqrt(0.0 - n))'
+    fields = ".emit(gap, v, at: @2026-03-02T10:00:00Z, wait: 2s, nan: sqrt(0.0 - n))"
     values = ["Kühl", "=1+1", "-5", " @x", "\tx", -1.5, 'a;"b",\nc', True, {"a": [1.5]}, "NULL", None]
-    comma = ["Kühl", "\"'=1+1\"", "'-5", "' @x", "\"'\tx\"", "-1.5", '"a;""b"",\nc"', "true", '"{""a"":[1.5]}"']
+    comma = ["Kühl", '"\'=1+1"', "'-5", "' @x", '"\'\tx"', "-1.5", '"a;""b"",\nc"', "true", '"{""a"":[1.5]}"']
     comma += ['"NULL"', ""]
     semicolon = rule("s.csv", fields, 'format: "json"', ', format: "csv", delimiter: ";"')
     with site.run(comma=rule("c.csv", fields), semicolon=semicolon):
         site.send(*({"v": v, "n": 1} for v in values))
         for name, d, cells in ("c.csv", ",", comma), ("s.csv", ";", [c.replace("-1.5", "-1,5") for c in comma]):
-            rows = [["gap", "v", "at", "wait", "nan"], *(["", c, "2026-03-02T10:00:00.000Z", "2000", ""] for c in cells)]
+            rows = [
+                ["gap", "v", "at", "wait", "nan"],
+                *(["", c, "2026-03-02T10:00:00.000Z", "2000", ""] for c in cells),
+            ]
             site.expect(name, "".join(d.join(row) + "|\n" for row in rows))
+
+
+def test_the_order_of_the_columns_does_not_depend_on_nulls(tmp_path):
+    write(tmp_path, {"a.vpl": rule("${a}.csv", ".emit(timestamp, z, a).emit(*, q: z)")})
+    write(tmp_path, {"a.evt": '>in {"a": 1}\n>in {"a": 2, "z": 3}\n'})
+    shown = local("simulate", tmp_path / "a.vpl", tmp_path / "a.evt", "--topic").stdout.splitlines()
+    rows = [(path, list(json.loads(row))) for path, row in (line.split("\t") for line in shown)]
+    assert rows == [(path, ["timestamp", "z", "a", "q"]) for path in ("1.csv", "2.csv")]
 
 
 def test_columns_stay_under_their_header(site):

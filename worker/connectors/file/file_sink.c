@@ -98,7 +98,8 @@ static void write_to_console(struct sink *sink)
     if (sink->written == sink->lines.length || sink->phase == FILE_FAILED) return;
     if (sink->ticket == 0) {
         sink->printing = sink->lines.length - sink->written;
-        sink->ticket = console_submit(STDOUT_FILENO, text_slice((char *)sink->lines.data + sink->written, sink->printing));
+        sink->ticket =
+            console_submit(STDOUT_FILENO, text_slice((char *)sink->lines.data + sink->written, sink->printing));
     }
     if (!uv_is_active((uv_handle_t *)&sink->timer)) (void)uv_timer_start(&sink->timer, on_timer, CONSOLE_POLL_MS, 0);
 }

@@ -113,7 +113,8 @@ static bool is_unused(struct text content)
 {
     size_t mark = strspn(content.data, MARK);
     struct text rest = text_slice(content.data + mark, content.length - mark);
-    return text_trim(rest).length == 0 || (text_starts_with(content, MARK) && strcspn(rest.data, "\r\n") == rest.length);
+    return text_trim(rest).length == 0 ||
+           (text_starts_with(content, MARK) && strcspn(rest.data, "\r\n") == rest.length);
 }
 
 int report_open(struct report *report, struct workdir_file *file, struct text_builder *why)
