@@ -147,17 +147,26 @@ static bool count_line_breaks(void *self, struct expr *expr)
     return false;
 }
 
+/* A field of an input is forwarded exactly, because the rule has not composed a record around it. */
+static uint32_t own_line_breaks(struct checker *c, const struct stream_state *state, const struct op *op)
+{
+    const struct expr *root = op->sink.payload;
+    struct line_breaks breaks = {.checker = c};
+    if (root->kind == EXPR_ACCESS) root = root->operands.items[0];
+    if (root->kind == EXPR_NAME && !state->is_built && state->scope.roots != NULL) return UINT32_MAX;
+    expr_visit(op->sink.payload, count_line_breaks, &breaks);
+    return breaks.may_repeat && breaks.count > 0 ? UINT32_MAX : breaks.count;
+}
+
 void check_encoding(struct checker *c, struct stream_state *state, struct op *op)
 {
     const struct arg *format = check_find_arg(&op->args, "format");
     if (format != NULL && !check_encoder(c, format, &op->sink.format)) return;
     if (op->sink.connector != PROGRAM_NONE) {
         const struct connector_use *use = &c->ast->uses.items[op->sink.connector];
-        struct line_breaks breaks = {.checker = c};
         check_csv(c, state, op, use);
         op->sink.is_local = connector_has_capability(use->kind, NULL, CONNECTOR_LOCAL);
-        if (op->sink.is_local) expr_visit(op->sink.payload, count_line_breaks, &breaks);
-        op->sink.line_breaks_max = breaks.may_repeat && breaks.count > 0 ? UINT32_MAX : breaks.count;
+        if (op->sink.is_local && op->sink.payload != NULL) op->sink.line_breaks_max = own_line_breaks(c, state, op);
     }
     if (codec_types[op->sink.format].traits & CODEC_WRITES_POINTS) {
         check_point(c, state, op);

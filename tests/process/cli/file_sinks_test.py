@@ -139,7 +139,7 @@ def test_a_sink_compacts_only_valid_json(tmp_path):
         writer = Writer(site, "text")
         for text in unchanged[1:]:
             writer.send(text.decode())
-        for name, results in ("binary", unchanged), ("text", [b"A\\r \tB", b"[" * 70 + b"\\n x", b"[1,2]"]):
+        for name, results in ("binary", unchanged), ("text", [*unchanged[1:-1], b"[1,2]"]):
             path, expected = tmp_path / name, b"\n".join(results) + b"\n"
             wait_until(lambda: path.exists() and path.read_bytes() == expected, what=name)
 

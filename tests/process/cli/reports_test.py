@@ -187,9 +187,11 @@ def test_queued_rows_keep_their_paths_and_open_files_are_bounded(site):
 def test_only_the_rule_can_put_a_line_break_into_text(site):
     payloads = {"one": 'format("{},1", id)', "two": 'format("{}\\n-", id)', "list": 'join([id, "x", "y"], "\\n")'}
     rules = {name: rule(name, params='format: "json"', args=f", payload: {text}") for name, text in payloads.items()}
-    with site.run(**rules):
+    built = rule("built", '.emit(line: id + ",1")', 'format: "json"', ", payload: line")
+    with site.run(built=built, **rules):
         site.send({"id": "a"}, {"id": "b\r\nc"})
         wait_until(lambda: site.content("one") == b"a,1\nb\\r\\nc,1\n", what="one line each")
+        wait_until(lambda: site.content("built") == site.content("one"), what="a line that .emit has composed")
         wait_until(lambda: site.content("two") == b"a\n-\nb\\r\\nc\\n-\n", what="the rule's own line break")
         wait_until(lambda: site.content("list").startswith(b"a\nx\ny\n"), what="the joined lines")
 

@@ -260,6 +260,7 @@ def test_unchanged_retained_state_is_no_missing_input_after_a_restart(tmp_path):
 
     with contextlib.ExitStack() as stack:
         building = Building(tmp_path, stack)
+        (building.folder / "report.vpl").unlink()  # Its first input arrives at midnight.
         with building.site:
             wait_until(lambda: building.devices["fan"].power == "ON", 60, "the command")
             time.sleep(MINUTE_S)
