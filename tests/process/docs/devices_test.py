@@ -144,7 +144,7 @@ class Building:
         connectors.write_text(connectors.read_text().replace("1883", str(self.broker.port)) + chat)
         kinds = {Tasmota: ["fan", "attic", "freezer"], Shelly: ["shelly-gate", "shelly-boiler"], Zigbee2Mqtt: ["z2m"]}
         self.devices = {name: kind(self.broker.port, name) for kind, names in kinds.items() for name in names}
-        self.site = RunProcess(folder, "site", "--watch", "--allow-state-reset")
+        self.site = RunProcess(folder, "site", "--watch", "--allow-state-reset", "--workdir", ".")
         stack.callback(self.broker.start().stop)
         for device in self.devices.values():
             stack.callback(device.power_off)
@@ -260,6 +260,7 @@ def test_unchanged_retained_state_is_no_missing_input_after_a_restart(tmp_path):
 
     with contextlib.ExitStack() as stack:
         building = Building(tmp_path, stack)
+        (building.folder / "report.vpl").unlink()  # Its first input arrives at midnight.
         with building.site:
             wait_until(lambda: building.devices["fan"].power == "ON", 60, "the command")
             time.sleep(MINUTE_S)
