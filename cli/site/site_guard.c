@@ -96,13 +96,15 @@ static const char *find_reason(const struct site_guard *guard, const char *path)
 static bool has_reserved_suffix(const char *path)
 {
     static const char *const reserved[] = {".vpl", ".evt", ".pem", ".crt", ".key", ".creds"};
-    OWNED(text_builder) events = {0};
     const char *suffix = strrchr(path, '.');
     if (suffix == NULL) return false;
     for (size_t i = 0; i < ARRAY_COUNT(reserved); i++)
-        if (strcasecmp(suffix, reserved[i]) == 0) return true;
-    text_append_format(&events, "%.*s.evt", (int)(suffix - path), path);
-    return strcasecmp(suffix, ".out") == 0 && access(events.data, F_OK) == 0;
+        if (input_has_extension(path, reserved[i])) return true;
+    if (!input_has_extension(path, ".out")) return false;
+    char *events = input_with_extension(text_slice(path, (size_t)(suffix - path)), ".evt");
+    bool is_expected_output = access(events, F_OK) == 0;
+    free(events);
+    return is_expected_output;
 }
 
 static const char *protection(void *self, const char *path)
