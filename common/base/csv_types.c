@@ -18,8 +18,9 @@ enum fact { /* What a cell shows about its column. */
             GROUPS_IMPLY_COMMA = 1 << 7,
             HAS_PADDING = 1 << 8, /* A fraction such as that of 1.10, which ends with a zero but is not zero. */
             HAS_VARYING_DIGITS = 1 << 9, /* The fractions differ in length, so no number format has padded them. */
-            HAS_LONG_INTEGER = 1 << 10, /* It exceeds 64 bits. Only this cell is a string, so that it keeps its digits. */
-    HAS_TWO_SPELLINGS = 1 << 11, /* Two cells such as 1.1 and 1.10 are the same number. */
+            HAS_LONG_INTEGER =
+                1 << 10, /* It exceeds 64 bits. Only this cell is a string, so that it keeps its digits. */
+            HAS_TWO_SPELLINGS = 1 << 11, /* Two cells such as 1.1 and 1.10 are the same number. */
 };
 
 struct numeral {
@@ -191,7 +192,8 @@ static inline bool read_number(const struct csv_reader *reader, const struct csv
                                struct numeral *out)
 {
     *out = parse_numeral(cell);
-    if ((out->facts & (HAS_TEXT | HAS_LONG_INTEGER | (column->facts & HAS_GROUPS))) != 0 || column->is_text) return false;
+    if ((out->facts & (HAS_TEXT | HAS_LONG_INTEGER | (column->facts & HAS_GROUPS))) != 0 || column->is_text)
+        return false;
     if ((out->facts & (MAYBE_POINT | MAYBE_COMMA)) != 0 && column->mark != '\0') {
         if (*out->mark != column->mark) *out = (struct numeral){.has_groups = true};
         return true;

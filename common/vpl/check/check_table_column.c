@@ -156,13 +156,13 @@ void check_column_uses(struct checker *c)
 }
 
 /* ---- Cells ---- */
-static void refuse(struct checker *c, const struct table_decl *table, const struct table_column *column,
-                   const struct expr **use, struct text cell, uint64_t line, const char *problem, const char *fix)
+static void report_cell(struct checker *c, enum code code, const struct table_decl *table,
+                        const struct table_column *column, const struct expr *use, struct text cell, uint64_t line,
+                        const char *problem, const char *fix)
 {
-    report(c->front, E136, (*use)->at, fix, "table file `%.*s`, line %u: the cell `%.*s` of column `%.*s` %s",
+    report(c->front, code, use->at, fix, "table file `%.*s`, line %u: the cell `%.*s` of column `%.*s` %s",
            TEXT_ARGS(table->path.text), (unsigned)line, TEXT_ARGS(text_prefix(cell, CELL_BYTES_SHOWN)),
            TEXT_ARGS(column->csv->name), problem);
-    *use = NULL;
 }
 
 /* True if the start of `cell` matches `pattern`, a format of sscanf that ends with %n. */
@@ -199,30 +199,39 @@ static void check_calculation(struct checker *c, const struct table_decl *table,
     column->has_number |= kind == CSV_NUMBER;
     if (kind == CSV_STRING && column->string_line == 0) column->string = cell, column->string_line = line;
     if (csv->is_ambiguous)
-        refuse(c, table, column, &column->calculation, csv->ambiguous, csv->ambiguous_line,
-               "can be a fraction or have a thousands separator",
-               "remove the separator if it groups thousands, and otherwise append a 0");
+        report_cell(c, E136, table, column, column->calculation, csv->ambiguous, csv->ambiguous_line,
+                    "can be a fraction or have a thousands separator",
+                    "remove the separator if it groups thousands, and otherwise append a 0");
     else if (column->has_number && column->string_line > 0)
-        refuse(c, table, column, &column->calculation, column->string, column->string_line,
-               "is not a number, but the rule calculates with it", NUMBER_FIX);
+        report_cell(c, E136, table, column, column->calculation, column->string, column->string_line,
+                    "is not a number, but the rule calculates with it", NUMBER_FIX);
     else if (fix != NULL)
-        refuse(c, table, column, &column->calculation, cell, line,
-               "is text, but the rule calculates with it or orders by it", fix);
+        report_cell(c, E136, table, column, column->calculation, cell, line,
+                    "is text, but the rule calculates with it or orders by it", fix);
+    else
+        return;
+    column->calculation = NULL;
 }
 
+/* A date function counts a string that is no time as mistyped, so that case is only a warning. */
 static void check_time_cell(struct checker *c, const struct table_decl *table, struct table_column *column,
                             struct text cell)
 {
     int64_t ms;
     const char *problem = NULL;
-    if (csv_is_serial_date(cell))
+    bool is_serial = csv_is_serial_date(cell), is_time = clock_parse_time(cell, 0, &ms) == 0;
+    if (is_serial)
         problem = "is a spreadsheet's serial number, but the rule reads it as a time";
-    else if (starts_like(cell, "%*4[0-9]%*1[-./ ]%*9[0-9A-Za-z]%*1[-./ ]%n") && clock_parse_time(cell, 0, &ms) != 0)
+    else if (!is_time && starts_like(cell, "%*4[0-9]%*1[-./ ]%*9[0-9A-Za-z]%*1[-./ ]%n"))
         problem = "is not an ISO date, but the rule reads it as a time";
-    else if (column->is_date && cell.length > strlen("2026-03-05") && clock_parse_time(cell, 0, &ms) == 0)
+    else if (is_time && column->is_date && cell.length > strlen("2026-03-05"))
         problem = "has a time of day, but the rule compares it with a date as text";
-    if (problem != NULL) refuse(c, table, column, &column->time_use, cell, table->csv->reader.line, problem, TIME_FIX);
-    if (problem != NULL) column->calculation = NULL;
+    bool is_error = is_serial || column->is_date;
+    if (problem == NULL || (column->has_time_warning && !is_error)) return;
+    report_cell(c, is_error ? E136 : W035, table, column, column->time_use, cell, table->csv->reader.line, problem,
+                TIME_FIX);
+    column->has_time_warning = true;
+    if (is_error) column->calculation = column->time_use = NULL;
 }
 
 void check_cells(struct checker *c, const struct table_decl *table)

@@ -10,6 +10,7 @@ struct table_column {
      * or once it has been reported. */
     const struct expr *calculation, *time_use;
     bool is_date; /* The cells are compared with the result of date(). */
+    bool has_time_warning;
     bool has_number; /* Among the rows that check_cells() has seen. */
     struct text string; /* The first string among those rows. Its line is 0 if there is none. */
     uint64_t string_line;

@@ -144,8 +144,8 @@ def test_every_calculation_refuses_a_doubtful_cell(tmp_path, rule):
         (",", ["7", '"1,250"'], "w > T.v", 3),
         (";", ["1,5", "1.5", "1.250"], "w > T.v", 4),
         (";", ["2026-03-05", "05.03.2026"], 'date(now(), "UTC") > T.v', 3),
-        (",", ["3/5/2026"], "now() > timestamp(T.v)", 2),
-        (",", ["5-Mar-26"], "now() > timestamp(T.v)", 2),
+        (",", ["3/5/2026"], 'date(now(), "UTC") == T.v', 2),
+        (",", ["5-Mar-26"], 'date(now(), "UTC") > T.v', 2),
         (",", ["46086"], "now() > timestamp(T.v)", 2),
         (",", ["46086"], 'date(now(), "UTC") > T.v', 2),
         (",", ["17:00", "8:00"], 'format_time(now(), "%H:%M", "UTC") > T.v', 3),
@@ -262,6 +262,16 @@ def test_a_timer_sends_a_command_to_each_row_of_the_largest_table(tmp_path):
 
 
 def test_a_stateful_rule_fails_on_local_dates(tmp_path):
-    files = {"r.vpl": BROKER + SOURCE + ".partition_by().window(1h).aggregate(x: sum(v))", "e.csv": "time;v\n05.03.2026 06:00;1\n"}
+    files = {
+        "r.vpl": BROKER + SOURCE + ".partition_by().window(1h).aggregate(x: sum(v))",
+        "e.csv": "time;v\n05.03.2026 06:00;1\n",
+    }
     result = run(tmp_path, files, "simulate", "r.vpl", "e.csv")
     assert result.returncode == 1 and "--time-format" in result.stderr
+
+
+def test_a_local_date_in_a_date_function_is_named_and_counted(tmp_path):
+    table = column(";", ["05.03.1969", "1969-03-05"])
+    result = with_table(tmp_path, table, LOOKUP + ".emit(x: now() > timestamp(T.v))", each_row(2))
+    assert values(result) == [None, True]
+    assert "line 2: the cell `05.03.1969`" in result.stderr and "mistyped" in result.stderr
