@@ -91,6 +91,8 @@ void event_survey_print_summary(const struct event_reader *reader)
             if (!fields->is_seen[i] && text_equal_ignore_case(at->name, name))
                 fprintf(stderr, "the rule reads `%.*s`, but the column is called `%.*s`\n", TEXT_ARGS(name),
                         TEXT_ARGS(at->name));
+            if (at->is_text && !at->is_key && text_equal(at->name, name))
+                fprintf(stderr, "`%.*s` was read as text, because it has ids such as 1.1 and 1.10\n", TEXT_ARGS(name));
             if (at->is_ambiguous && !at->is_text && text_equal(at->name, name))
                 fprintf(stderr,
                         "the decimal mark of `%.*s` is ambiguous: `%.*s` at line %" PRIu64

@@ -171,28 +171,33 @@ static void detect_delimiter(struct csv_reader *reader)
         if (counts[(uint8_t)*c] > counts[(uint8_t)reader->delimiter]) reader->delimiter = *c;
 }
 
-static bool is_expected(const struct csv_reader *reader, struct text name)
+/* Returns 2 for an expected name, 1 if it is expected in lowercase, and otherwise 0. */
+static uint32_t rate_name(const struct csv_reader *reader, struct text name)
 {
     char lower[64];
-    if (reader->expected == NULL || name.length > sizeof lower) return false;
+    if (reader->expected == NULL) return 0;
+    if (map_get(reader->expected, name) != NULL) return 2;
+    if (name.length > sizeof lower) return 0;
     for (size_t i = 0; i < name.length; i++) lower[i] = (char)tolower((uint8_t)name.data[i]);
-    return map_get(reader->expected, name) != NULL || map_get(reader->expected, text_slice(lower, name.length)) != NULL;
+    return map_get(reader->expected, text_slice(lower, name.length)) != NULL;
 }
 
-/* Rates the last row as the header. Expected names count most. Unlike most titles, a header has several cells, and
- * unlike most data, none of them starts with a digit. */
+/* Rates the last row as the header. An expected name counts most. Further ones do not count, because data can contain
+ * the names of fields too. Unlike most titles, a header has several cells. Unlike most data, none starts with a digit.
+ */
 static uint32_t rate_header(const struct csv_reader *reader, uint32_t count, bool is_first)
 {
-    uint32_t expected = 0, filled = 0;
+    uint32_t best = 0, filled = 0;
     bool has_digit = false;
     for (uint32_t i = 0; i < count && i < LIMIT_PAYLOAD_FIELDS_MAX; i++) {
         struct text name = reader->cells[i].text;
         if (name.length == 0) continue;
+        uint32_t rating = rate_name(reader, name);
+        if (rating > best) best = rating;
         filled++;
         has_digit |= isdigit((uint8_t)*name.data) != 0;
-        expected += is_expected(reader, name);
     }
-    return filled == 0 ? 0 : 1 + 2 * expected + (filled > 1 && (is_first || !has_digit));
+    return filled == 0 ? 0 : 1 + 2 * best + (filled > 1 && (is_first || !has_digit));
 }
 
 /* Moves to the first row with the highest rating. A malformed row may be the header, so data does not outrank it. */

@@ -29,6 +29,7 @@ struct csv_column { /* Owned by the reader. */
     bool is_omitted; /* csv_append_object leaves the column out. True for unnamed columns. The caller may set it. */
     /* The caller sets what it knows about the use of the column, before csv_decide_types. */
     bool is_calculated; /* The values are used as numbers. */
+    bool is_string; /* The values are passed to a function for strings. */
     bool is_key;
     bool is_string_key; /* A key that is compared with strings, such as the levels of a topic. */
     /* The results of csv_decide_types. */

@@ -3,7 +3,8 @@
 
 #define SERIAL_DATE_MIN 25569u /* 1970-01-01 */
 #define SERIAL_DATE_MAX 73050u /* 2099-12-31 */
-#define DECIMALS_MAX 4096u /* A column with more different decimal numbers is not searched for ids any further. */
+/* The different decimal numbers that are compared to find ids. Each column has an equal share. */
+#define DECIMALS_MAX 32768u
 
 /* ---- Numerals ---- */
 enum fact { /* What a cell shows about its column. */
@@ -13,10 +14,10 @@ enum fact { /* What a cell shows about its column. */
             MAYBE_POINT = 1 << 3, /* A number such as 1.250, whose point is a decimal mark or separates thousands. */
             MAYBE_COMMA = 1 << 4,
             HAS_GROUPS =
-                1 << 5, /* An integer such as 1 250 or 1.250.000, which can also be a phone number or an address. */
+                1 << 5, /* An integer such as 1 250 or 1.250.000, which can also be a phone number or a version. */
             GROUPS_IMPLY_POINT = 1 << 6,
             GROUPS_IMPLY_COMMA = 1 << 7,
-            HAS_PADDING = 1 << 8, /* A fraction such as that of 1.10, which ends with a zero but is not zero. */
+            HAS_PADDING = 1 << 8, /* A cell such as 1.10 or 1.5E3, whose number is written differently. */
             HAS_VARYING_DIGITS = 1 << 9, /* The fractions differ in length, so no number format has padded them. */
             HAS_LONG_INTEGER =
                 1 << 10, /* It exceeds 64 bits. Only this cell is a string, so that it keeps its digits. */
@@ -80,6 +81,7 @@ static inline struct numeral parse_numeral(struct text cell)
         return (struct numeral){.facts = *at == '.' ? MAYBE_POINT : MAYBE_COMMA, .mark = at};
     if (may_group && !(is_mark && (*group_end | ' ') == 'e')) at = skip_groups(at, end);
     struct numeral numeral = {.has_groups = at > first};
+    if (at == end && *first == '.' && end - first == (ptrdiff_t)strlen(".168.178.101")) return text; /* An address. */
     if (at == end) {
         numeral.facts = HAS_GROUPS | (*first == ',' ? GROUPS_IMPLY_POINT : *first == '.' ? GROUPS_IMPLY_COMMA : 0);
         return numeral;
@@ -114,7 +116,8 @@ static inline bool is_missing(const struct csv_cell *cell)
 
 /* ---- Columns ---- */
 /* Looks for signs that the decimal numbers of a column are ids. */
-static void survey_fraction(struct csv_column *column, struct text cell, const char *mark)
+static void survey_fraction(const struct csv_reader *reader, struct csv_column *column, struct text cell,
+                            const char *mark)
 {
     struct text value = cell;
     uint32_t digits = (uint32_t)(cell.data + cell.length - mark - 1);
@@ -123,7 +126,8 @@ static void survey_fraction(struct csv_column *column, struct text cell, const c
     if (value.length < cell.length) column->facts |= HAS_PADDING;
     if (column->fraction_digits != 0 && column->fraction_digits != digits) column->facts |= HAS_VARYING_DIGITS;
     column->fraction_digits = digits;
-    if (column->decimals.count == DECIMALS_MAX || (column->is_calculated && !column->is_key)) return;
+    if (column->decimals.count * reader->columns_count >= DECIMALS_MAX || (column->is_calculated && !column->is_key))
+        return;
     uintptr_t earlier = (uintptr_t)map_put(&column->decimals, value, (void *)(uintptr_t)cell.length);
     if (earlier != 0 && earlier != cell.length) column->facts |= HAS_TWO_SPELLINGS;
 }
@@ -136,23 +140,25 @@ void csv_survey_row(struct csv_reader *reader)
         if (column->is_omitted || is_missing(&reader->cells[i]) || is_bool(cell)) continue;
         struct numeral numeral = parse_numeral(cell);
         column->facts |= numeral.facts;
-        if (numeral.mark != NULL && !numeral.has_exponent) survey_fraction(column, cell, numeral.mark);
+        if (numeral.has_exponent) column->facts |= HAS_PADDING;
+        if (numeral.mark != NULL && !numeral.has_exponent) survey_fraction(reader, column, cell, numeral.mark);
         if ((numeral.facts & (MAYBE_POINT | MAYBE_COMMA)) == 0 || column->ambiguous_line > 0) continue;
         column->ambiguous = arena_text(&reader->arena, cell);
         column->ambiguous_line = reader->line;
     }
 }
 
-/* Returns the decimal mark of a column, or 0. `file_marks` are the facts HAS_POINT and HAS_COMMA of all columns. Points
- * in other columns prove nothing, because ids and versions have them too. */
+/* Returns the decimal mark of a column, or 0. `file_marks` are the facts HAS_POINT and HAS_COMMA of the columns without
+ * text. Points in other columns prove nothing, because ids and versions have them too. */
 static char decide_mark(const struct csv_column *column, char delimiter, uint32_t file_marks)
 {
     uint32_t facts = column->facts, implied = column->is_calculated ? facts : 0;
     bool has_point = (facts & HAS_POINT) != 0 || (implied & GROUPS_IMPLY_POINT) != 0;
     bool has_comma = (facts & HAS_COMMA) != 0 || (implied & GROUPS_IMPLY_COMMA) != 0;
+    bool prefers_point = delimiter == ',' || delimiter == '|';
+    if (prefers_point && has_comma && (facts & HAS_COMMA) == 0) return has_point ? '.' : '\0';
     if (has_point || has_comma) return has_point == has_comma ? '\0' : has_point ? '.' : ',';
-    if (delimiter == ',' || delimiter == '|')
-        return (facts & MAYBE_COMMA) == 0 && (file_marks & HAS_COMMA) == 0 ? '.' : '\0';
+    if (prefers_point) return (facts & MAYBE_COMMA) == 0 && (file_marks & HAS_COMMA) == 0 ? '.' : '\0';
     bool is_comma_file = file_marks == HAS_COMMA && !column->is_key;
     return is_comma_file || (delimiter == ';' && (facts & MAYBE_POINT) == 0) ? ',' : '\0';
 }
@@ -170,7 +176,8 @@ void csv_decide_types(struct csv_reader *reader, enum csv_use use)
 {
     uint32_t file_marks = 0;
     for (uint32_t i = 0; i < reader->columns_count; i++)
-        file_marks |= reader->columns[i].facts & (HAS_POINT | HAS_COMMA);
+        if ((reader->columns[i].facts & HAS_TEXT) == 0)
+            file_marks |= reader->columns[i].facts & (HAS_POINT | HAS_COMMA);
     for (uint32_t i = 0; i < reader->columns_count; i++) {
         struct csv_column *column = &reader->columns[i];
         if ((column->facts & (HAS_GROUPS | HAS_POINT | HAS_COMMA)) == HAS_GROUPS && !column->is_calculated)
@@ -180,8 +187,9 @@ void csv_decide_types(struct csv_reader *reader, enum csv_use use)
         column->mark = decide_mark(column, reader->delimiter, file_marks);
         column->is_ambiguous = column->mark == '\0' && column->ambiguous_line > 0;
         bool is_mixed = use == CSV_TABLE && ((column->facts & HAS_TEXT) != 0 || column->is_ambiguous);
-        column->is_text = (column->is_key && has_textual_keys(column, reader->delimiter)) ||
-                          (!column->is_calculated && (is_mixed || (column->facts & HAS_TWO_SPELLINGS) != 0));
+        column->is_text =
+            (column->is_key && has_textual_keys(column, reader->delimiter)) ||
+            (!column->is_calculated && (is_mixed || column->is_string || (column->facts & HAS_TWO_SPELLINGS) != 0));
     }
     reader->is_typed = true;
 }
@@ -193,6 +201,8 @@ static inline bool read_number(const struct csv_reader *reader, const struct csv
 {
     *out = parse_numeral(cell);
     if ((out->facts & (HAS_TEXT | HAS_LONG_INTEGER | (column->facts & HAS_GROUPS))) != 0 || column->is_text)
+        return false;
+    if ((out->facts & (column->mark == '.' ? GROUPS_IMPLY_COMMA : column->mark == ',' ? GROUPS_IMPLY_POINT : 0)) != 0)
         return false;
     if ((out->facts & (MAYBE_POINT | MAYBE_COMMA)) != 0 && column->mark != '\0') {
         if (*out->mark != column->mark) *out = (struct numeral){.has_groups = true};

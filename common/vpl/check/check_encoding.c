@@ -133,21 +133,31 @@ static void check_csv(struct checker *c, struct stream_state *state, struct op *
 struct line_breaks {
     struct checker *checker;
     uint32_t count;
-    bool may_repeat;
+    bool joins_lines; /* The separator of a `join` has a line break. */
+    bool has_function, has_name; /* The expression calls a function of the program, or reads a name. */
 };
+
+static uint32_t line_breaks_of(const struct checker *c, const struct expr *expr)
+{
+    struct constant value;
+    bool is_string = check_constant(c, expr, &value) && value.kind == CONSTANT_STRING;
+    return is_string ? (uint32_t)text_count_line_breaks(value.string) : 0;
+}
 
 static bool count_line_breaks(void *self, struct expr *expr)
 {
     struct line_breaks *found = self;
-    struct constant value;
-    found->may_repeat |= expr->kind == EXPR_CALL && expr->builtin == BUILTIN_JOIN;
-    if (!check_constant(found->checker, expr, &value) || value.kind != CONSTANT_STRING) return true;
-    for (size_t i = 0; i < value.string.length; i++)
-        found->count += value.string.data[i] == '\n' || value.string.data[i] == '\r';
-    return false;
+    bool is_call = expr->kind == EXPR_CALL;
+    found->joins_lines |= is_call && expr->builtin == BUILTIN_JOIN && expr->operands.count == 2 &&
+                          line_breaks_of(found->checker, expr->operands.items[1]) > 0;
+    found->has_function |= is_call && expr->builtin == BUILTIN_COUNT;
+    found->has_name |= expr->kind == EXPR_NAME;
+    found->count += line_breaks_of(found->checker, expr);
+    return true;
 }
 
-/* A field of an input is forwarded exactly, because the rule has not composed a record around it. */
+/* Returns the number of line breaks that the rule itself puts into a payload, or UINT32_MAX if that is unknown. A field
+ * of an input is forwarded exactly, because the rule has not composed a record around it. */
 static uint32_t own_line_breaks(struct checker *c, const struct stream_state *state, const struct op *op)
 {
     const struct expr *root = op->sink.payload;
@@ -155,7 +165,9 @@ static uint32_t own_line_breaks(struct checker *c, const struct stream_state *st
     if (root->kind == EXPR_ACCESS) root = root->operands.items[0];
     if (root->kind == EXPR_NAME && !state->is_built && state->scope.roots != NULL) return UINT32_MAX;
     expr_visit(op->sink.payload, count_line_breaks, &breaks);
-    return breaks.may_repeat && breaks.count > 0 ? UINT32_MAX : breaks.count;
+    bool is_built = state->is_built || state->scope.has_built_input || state->scope.roots == NULL;
+    bool has_others = (breaks.has_function || (breaks.has_name && is_built)) && c->ast->line_breaks > breaks.count;
+    return breaks.joins_lines || has_others ? UINT32_MAX : breaks.count;
 }
 
 void check_encoding(struct checker *c, struct stream_state *state, struct op *op)

@@ -154,6 +154,7 @@ const struct table_decl *check_all_rows(struct checker *c, const struct scope *s
         return NULL;
     if (!table->is_global) table->global = c->ast->globals_count++;
     table->is_global = true;
+    if (scope->function != NULL) scope->function->reads_rows = true;
     name->resolved = RESOLVED_GLOBAL;
     name->index = table->global;
     return table;

@@ -23,6 +23,21 @@ bool check_is_row(const struct scope *scope, const struct expr *expr)
     return check_find_local(scope, expr->name)->row_of != NULL;
 }
 
+static bool is_certain(const struct table_column *column)
+{
+    return column->file->is_passed || column < column->file->columns + column->file->reader.columns_count;
+}
+
+static bool is_builtin_call(const struct expr *expr, enum builtin builtin)
+{
+    return expr->kind == EXPR_CALL && !expr->is_given && expr->builtin == builtin;
+}
+
+static bool is_conversion(const struct expr *expr)
+{
+    return is_builtin_call(expr, BUILTIN_TO_FLOAT) || is_builtin_call(expr, BUILTIN_TO_INT);
+}
+
 static struct table_column *column_of_field(const struct checker *c, const struct scope *scope, struct text name)
 {
     bool may_be_built = !check_is_original(c, scope) || scope->has_built_input || scope->parts.count > 0;
@@ -43,10 +58,12 @@ static struct table_column *column_of_access(const struct checker *c, const stru
     if (access->suffixes.count > 1) return NULL;
     if (first->resolved != RESOLVED_LOCAL) return column_of_field(c, scope, name);
     const struct table_decl *table = check_find_local(scope, first->name)->row_of;
-    struct table_column *column = find_column(table, name);
-    for (uint32_t i = 0; table == NULL && column == NULL && i < c->ast->tables.count; i++)
-        column = find_column(c->ast->tables.items[i], name);
-    return column;
+    if (table != NULL) return find_column(table, name);
+    for (uint32_t i = 0; i < c->ast->tables.count; i++) {
+        struct table_column *column = find_column(c->ast->tables.items[i], name);
+        if (column != NULL) return column + column->file->reader.columns_count;
+    }
+    return NULL;
 }
 
 /* True if the result of `expr` is one of its operands. */
@@ -71,28 +88,22 @@ static struct table_column *column_of(const struct checker *c, const struct scop
     if (expr->kind == EXPR_ACCESS) return column_of_access(c, scope, expr);
     if (definition_of(scope, expr) != expr) return definition_of(scope, expr)->column;
     if (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_FIELD) return column_of_field(c, scope, expr->name);
-    if (!picks_operand(expr) && expr->resolved != RESOLVED_EARLIER_ITEM) return NULL;
+    bool is_converted = is_conversion(expr) && scope->optional != expr; /* With `??`, the rule handles text. */
+    if (!picks_operand(expr) && !is_converted && expr->resolved != RESOLVED_EARLIER_ITEM) return NULL;
     for (uint32_t i = expr->kind == EXPR_IF; i < expr->operands.count; i++)
         if (expr->operands.items[i]->column != NULL) return expr->operands.items[i]->column;
     return NULL;
 }
 
 /* ---- The uses of values ---- */
-static bool is_builtin_call(const struct expr *expr, enum builtin builtin)
-{
-    return expr->kind == EXPR_CALL && !expr->is_given && expr->builtin == builtin;
-}
-
 /* True if a call requires a number as argument `index`, although check_numeric_use() has not marked it. */
-static bool calculates(const struct checker *c, const struct scope *scope, const struct expr *call, uint32_t index)
+static bool calculates(const struct checker *c, const struct expr *call, uint32_t index)
 {
     const struct fn_decl *function = map_get(&c->functions, call->name);
     for (uint32_t i = 0; function != NULL && i < function->param_reads.count; i++)
         if (function->param_reads.items[i]->index == index && function->param_reads.items[i]->is_numeric) return true;
     if (function != NULL) return false;
-    if (!call->is_given || builtin_has(call->builtin, FN_HISTORY))
-        return scope->optional != call &&
-               (is_builtin_call(call, BUILTIN_TO_FLOAT) || is_builtin_call(call, BUILTIN_TO_INT));
+    if (!call->is_given || builtin_has(call->builtin, FN_HISTORY)) return false;
     return (aggregate_infos[call->index].value_types & ARG_NUMBER) != 0 && index == (call->index == AGGREGATE_TOP);
 }
 
@@ -107,25 +118,58 @@ static bool reads_time(const struct scope *scope, const struct expr *expr, uint3
                           is_builtin_call(expr, BUILTIN_FORMAT_TIME));
 }
 
+static void trace_operand(struct checker *c, const struct scope *scope, const struct expr *expr, uint32_t index)
+{
+    struct expr *operand = expr->operands.items[index];
+    struct table_column *column = operand->column;
+    bool is_call = expr->kind == EXPR_CALL;
+    operand->is_calculated |= is_call && calculates(c, expr, index);
+    if (is_call && expr->builtin == BUILTIN_COUNT && check_is_row(scope, operand)) {
+        const struct table_decl *table = operand->resolved == RESOLVED_LOCAL
+                                             ? check_find_local(scope, operand->name)->row_of
+                                             : map_get(&c->tables, operand->name);
+        if (table != NULL && table->csv != NULL) table->csv->is_passed = true;
+    }
+    if (is_conversion(expr) && operand->kind == EXPR_NAME) PUSH(c->front, &c->ast->calculated_fields, operand->name);
+    if (column == NULL) return;
+    if (is_conversion(expr) && column->conversion == NULL) column->conversion = operand;
+    if (is_call && !expr->is_given && index == 0 && is_certain(column) && expr->builtin != BUILTIN_COUNT)
+        column->csv->is_string |= builtin_infos[expr->builtin].params[0] == ARG_STRING;
+    if (!reads_time(scope, expr, index)) return;
+    if (column->time_use == NULL) column->time_use = operand;
+    column->is_date |= !is_call;
+}
+
+/* An event without a known shape can have any field, so only a name in another letter case is suspicious. */
+static void check_letter_case(struct checker *c, const struct table_decl *table, const struct expr *name)
+{
+    for (uint32_t i = 0; table->csv != NULL && i < table->csv->reader.columns_count; i++)
+        if (text_equal_ignore_case(table->csv->reader.columns[i].name, name->name))
+            report(c->front, W035, name->at, "use the column's spelling, unless the message has this field",
+                   "table file `%.*s` has no column `%.*s`%s", TEXT_ARGS(table->path.text), TEXT_ARGS(name->name),
+                   check_describe_header(c, table, name->name));
+}
+
 void check_trace_column(struct checker *c, const struct scope *scope, struct expr *expr)
 {
     expr->column = column_of(c, scope, expr);
     if (expr->column != NULL || expr->kind == EXPR_NAME || expr->kind == EXPR_ACCESS) PUSH(c->front, &c->reads, expr);
-    for (uint32_t i = 0; i < expr->operands.count; i++) {
-        struct expr *operand = expr->operands.items[i];
-        operand->is_calculated |= expr->kind == EXPR_CALL && calculates(c, scope, expr, i);
-        if (operand->column == NULL || !reads_time(scope, expr, i)) continue;
-        if (operand->column->time_use == NULL) operand->column->time_use = operand;
-        operand->column->is_date |= expr->kind == EXPR_CHAIN;
-    }
+    for (uint32_t i = 0; i < expr->operands.count; i++) trace_operand(c, scope, expr, i);
+    if (scope->unnested != NULL && scope->shape == NULL && expr->kind == EXPR_NAME &&
+        expr->resolved == RESOLVED_FIELD && find_column(scope->unnested, expr->name) == NULL)
+        check_letter_case(c, scope->unnested, expr);
+}
+
+void check_name_use(struct table_column *column, bool is_string)
+{
+    if (column == NULL) return;
+    column->csv->is_key = true;
+    column->csv->is_string_key |= is_string;
 }
 
 void check_key_column_use(const struct table_decl *table, struct text name, bool is_string)
 {
-    struct table_column *column = find_column(table, name);
-    if (column == NULL) return;
-    column->csv->is_key = true;
-    column->csv->is_string_key |= is_string;
+    check_name_use(find_column(table, name), is_string);
 }
 
 void check_add_columns(struct checker *c, struct scope *scope, const struct table_decl *table)
@@ -138,6 +182,7 @@ void check_add_columns(struct checker *c, struct scope *scope, const struct tabl
     for (uint32_t i = 0; table->csv != NULL && !table->has_error && i < table->csv->reader.columns_count; i++)
         map_put(&c->column_fields, table->csv->reader.columns[i].name, &table->csv->columns[i]);
     scope->shape = shape;
+    scope->unnested = table;
     scope->has_built_input = true;
 }
 
@@ -145,10 +190,12 @@ void check_column_uses(struct checker *c)
 {
     for (uint32_t i = 0; i < c->reads.count; i++) {
         const struct expr *read = c->reads.items[i];
+        struct table_column *column = read->column != NULL && is_certain(read->column) ? read->column : NULL;
+        if (column != NULL && column->conversion != NULL) column->csv->is_calculated = true;
         if (!read->is_numeric && !read->is_calculated) continue;
-        if (read->column != NULL && read->column->calculation == NULL) {
-            read->column->calculation = read;
-            read->column->csv->is_calculated = true;
+        if (column != NULL && column->calculation == NULL) {
+            column->calculation = read;
+            column->csv->is_calculated = true;
         }
         if (read->kind == EXPR_NAME) PUSH(c->front, &c->ast->calculated_fields, read->name);
         if (read->kind == EXPR_ACCESS) PUSH(c->front, &c->ast->calculated_fields, read->suffixes.items[0].name.text);
@@ -175,42 +222,69 @@ static bool starts_like(struct text cell, const char *pattern)
     return length > 0;
 }
 
+static size_t count_digits(struct text cell)
+{
+    size_t count = 0;
+    while (count < cell.length && isdigit((uint8_t)cell.data[count])) count++;
+    return count;
+}
+
+/* True for a date in any spelling that ends with a year from 1900 to 2099. */
+static bool ends_with_year(struct text cell)
+{
+    if (cell.length < 8) return false;
+    struct text year = text_slice(cell.data + cell.length - 4, 4);
+    return count_digits(year) == 4 && strchr(" ./", year.data[-1]) != NULL &&
+           (text_starts_with(year, "19") || text_starts_with(year, "20"));
+}
+
 /* Returns the fix for a string that a rule orders or calculates with although it is a date, a time of day or a quantity
- * that does not sort as text. Returns NULL for other strings, such as names and ISO dates. */
+ * that does not sort as text. Returns NULL for other strings, such as names. */
 static const char *fix_for_unsortable(struct text cell)
 {
-    int64_t ms;
-    size_t digits = 0;
-    while (digits < cell.length && isdigit((uint8_t)cell.data[digits])) digits++;
-    if (digits == cell.length || (digits == 2 && cell.data[2] == ':') || clock_parse_time(cell, 0, &ms) == 0)
-        return NULL;
+    size_t digits = count_digits(cell);
+    if (digits == cell.length || (digits == 2 && cell.data[2] == ':')) return NULL;
     if (digits == 1 && cell.data[1] == ':') return "write the hour with two digits, as in 08:00";
-    if (starts_like(cell, "%*4[0-9]%*1[-./]%*2[0-9]%*1[-./]%*[0-9]%n")) return TIME_FIX;
+    if (starts_like(cell, "%*4[0-9]%*1[-./]%*2[0-9]%*1[-./]%*[0-9]%n") || ends_with_year(cell)) return TIME_FIX;
     if (starts_like(cell, "%*[0-9]%*1[-]%*[0-9W]%n")) return NULL; /* A month or a week, such as 2026-03. */
-    return digits > 0 || starts_like(cell, "%*[-+$€£¥ ]%*[0-9]%n") ? NUMBER_FIX : NULL;
+    return digits > 0 || starts_like(cell, "%*[-+.,$\u20ac\u00a3\u00a5\u2212 ]%*[0-9]%n") ? NUMBER_FIX : NULL;
 }
 
 static void check_calculation(struct checker *c, const struct table_decl *table, struct table_column *column,
                               struct text cell, enum csv_kind kind)
 {
-    const struct csv_column *csv = column->csv;
+    enum code code = check_code_for_file(c);
     uint64_t line = table->csv->reader.line;
-    const char *fix = kind == CSV_STRING && !csv->is_text ? fix_for_unsortable(cell) : NULL;
-    column->has_number |= kind == CSV_NUMBER;
-    if (kind == CSV_STRING && column->string_line == 0) column->string = cell, column->string_line = line;
-    if (csv->is_ambiguous)
-        report_cell(c, E136, table, column, column->calculation, csv->ambiguous, csv->ambiguous_line,
-                    "can be a fraction or have a thousands separator",
-                    "remove the separator if it groups thousands, and otherwise append a 0");
+    bool is_time = kind == CSV_STRING && clock_parse_time(cell, 0, &(int64_t){0}) == 0;
+    bool is_number = kind == CSV_NUMBER || (column->conversion != NULL && count_digits(cell) == cell.length);
+    bool is_string = kind == CSV_STRING && !is_time && !is_number;
+    const char *fix = is_string && !column->csv->is_text ? fix_for_unsortable(cell) : NULL;
+    column->has_number |= is_number;
+    column->has_time |= is_time;
+    if (is_string && column->string_line == 0) column->string = cell, column->string_line = line;
+    if (column->has_time && (column->string_line > 0 || column->has_number))
+        report_cell(c, code, table, column, column->calculation, column->string_line > 0 ? column->string : cell,
+                    column->string_line > 0 ? column->string_line : line,
+                    "mixes dates with other values, but the rule orders by it", TIME_FIX);
     else if (column->has_number && column->string_line > 0)
-        report_cell(c, E136, table, column, column->calculation, column->string, column->string_line,
+        report_cell(c, code, table, column, column->calculation, column->string, column->string_line,
                     "is not a number, but the rule calculates with it", NUMBER_FIX);
     else if (fix != NULL)
-        report_cell(c, E136, table, column, column->calculation, cell, line,
+        report_cell(c, code, table, column, column->calculation, cell, line,
                     "is text, but the rule calculates with it or orders by it", fix);
     else
         return;
     column->calculation = NULL;
+}
+
+static void check_ambiguity(struct checker *c, const struct table_decl *table, struct table_column *column)
+{
+    const struct expr *use = column->calculation != NULL ? column->calculation : column->conversion;
+    if (use == NULL || !column->csv->is_ambiguous) return;
+    report_cell(c, check_code_for_file(c), table, column, use, column->csv->ambiguous, column->csv->ambiguous_line,
+                "can be a fraction or have a thousands separator",
+                "remove the separator if it groups thousands, and otherwise append a 0");
+    column->calculation = column->conversion = NULL;
 }
 
 /* A date function counts a string that is no time as mistyped, so that case is only a warning. */
@@ -222,14 +296,14 @@ static void check_time_cell(struct checker *c, const struct table_decl *table, s
     bool is_serial = csv_is_serial_date(cell), is_time = clock_parse_time(cell, 0, &ms) == 0;
     if (is_serial)
         problem = "is a spreadsheet's serial number, but the rule reads it as a time";
-    else if (!is_time && starts_like(cell, "%*4[0-9]%*1[-./ ]%*9[0-9A-Za-z]%*1[-./ ]%n"))
+    else if (!is_time && (column->is_date || starts_like(cell, "%*4[0-9]%*1[-./ ]%*9[0-9A-Za-z]%*1[-./ ]%n")))
         problem = "is not an ISO date, but the rule reads it as a time";
     else if (is_time && column->is_date && cell.length > strlen("2026-03-05"))
         problem = "has a time of day, but the rule compares it with a date as text";
     bool is_error = is_serial || column->is_date;
     if (problem == NULL || (column->has_time_warning && !is_error)) return;
-    report_cell(c, is_error ? E136 : W035, table, column, column->time_use, cell, table->csv->reader.line, problem,
-                TIME_FIX);
+    report_cell(c, is_error ? check_code_for_file(c) : W035, table, column, column->time_use, cell,
+                table->csv->reader.line, problem, TIME_FIX);
     column->has_time_warning = true;
     if (is_error) column->calculation = column->time_use = NULL;
 }
@@ -237,9 +311,13 @@ static void check_time_cell(struct checker *c, const struct table_decl *table, s
 void check_cells(struct checker *c, const struct table_decl *table)
 {
     const struct csv_reader *csv = &table->csv->reader;
-    for (uint32_t i = 0; i < csv->columns_count; i++) {
-        struct table_column *column = &table->csv->columns[i];
+    for (uint32_t at = 0; at < (1u + table->csv->is_passed) * csv->columns_count; at++) {
+        struct table_column *column = &table->csv->columns[at];
+        uint32_t i = at % csv->columns_count;
+        enum csv_kind kind = csv_kind_of(csv, i);
+        if (kind == CSV_MISSING) continue;
         if (column->time_use != NULL) check_time_cell(c, table, column, csv->cells[i].text);
-        if (column->calculation != NULL) check_calculation(c, table, column, csv->cells[i].text, csv_kind_of(csv, i));
+        check_ambiguity(c, table, column);
+        if (column->calculation != NULL) check_calculation(c, table, column, csv->cells[i].text, kind);
     }
 }

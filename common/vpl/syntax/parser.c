@@ -276,6 +276,8 @@ struct ast *parser_run(struct front *front, struct tokens tokens)
         p = (struct parser){.front = front, .ast = p.ast, .tokens = tokens, .at = p.at};
     }
     fingerprint_streams(front, &statements);
+    for (uint32_t i = 0; i < tokens.count; i++)
+        if (tokens.items[i].kind == TOKEN_STRING) p.ast->line_breaks += text_count_line_breaks(tokens.items[i].text);
     for (uint32_t i = 0; p.ast->tables.count > 0 && i < tokens.count; i++)
         if (tokens.items[i].kind == TOKEN_NAME && tokens.items[i + 1].kind != TOKEN_PAREN_OPEN)
             PUSH(front, &p.ast->names, tokens.items[i].text);

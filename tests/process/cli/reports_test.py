@@ -188,12 +188,50 @@ def test_only_the_rule_can_put_a_line_break_into_text(site):
     payloads = {"one": 'format("{},1", id)', "two": 'format("{}\\n-", id)', "list": 'join([id, "x", "y"], "\\n")'}
     rules = {name: rule(name, params='format: "json"', args=f", payload: {text}") for name, text in payloads.items()}
     built = rule("built", '.emit(line: id + ",1")', 'format: "json"', ", payload: line")
+    rules["row"] = rule("row", params='format: "json"', args=', payload: format("{}\\n", join([id, 1], ","))')
+    rules["own"] = rule("own", '.emit(line: id + "\\n-")', 'format: "json"', ", payload: line")
     with site.run(built=built, **rules):
         site.send({"id": "a"}, {"id": "b\r\nc"})
         wait_until(lambda: site.content("one") == b"a,1\nb\\r\\nc,1\n", what="one line each")
         wait_until(lambda: site.content("built") == site.content("one"), what="a line that .emit has composed")
         wait_until(lambda: site.content("two") == b"a\n-\nb\\r\\nc\\n-\n", what="the rule's own line break")
         wait_until(lambda: site.content("list").startswith(b"a\nx\ny\n"), what="the joined lines")
+        wait_until(lambda: site.content("row") == b"a,1\n\nb\\r\\nc,1\\n\n", what="the joined cells")
+        wait_until(lambda: site.content("own").startswith(b"a\n-\n"), what="the line break of .emit")
+
+
+def test_the_header_is_found_below_a_title_and_above_long_cells(site):
+    write(site.folder, {"titled.csv": "Energy report,Week 10\r\nid,text\r\n"})
+    texts = ["line\n" * 14000, "next"]
+    with site.run(titled=rule("titled.csv", ".emit(id)"), long=rule("long.csv", ".emit(text)")):
+        for i, text in enumerate(texts):
+            site.send({"id": i, "text": text})
+            wait_until(lambda: len(site.rows("long.csv")) == i + 1, what="the row")
+        assert [row["text"] for row in site.rows("long.csv")] == texts
+        site.expect("titled.csv", "Energy report,Week 10|\nid,text|\n0,|\n1,|\n")
+
+
+@pytest.mark.parametrize("content, problem", [(b"plug,1.5\n", "names none"), (b"id\nK\xfcche\n", "save it as UTF-8")])
+def test_rows_wait_while_their_file_has_other_content(site, content, problem):
+    (site.folder / "r.csv").write_bytes(content)
+    with site.run(r=rule("r.csv", ".emit(id)")) as run:
+        site.send({"id": 1})
+        wait_until(lambda: problem in json.dumps(run.api.get("conditions").json), 60, "the condition")
+        assert site.content("r.csv") == content
+        (site.folder / "r.csv").unlink()
+        site.expect("r.csv", "id|\n1|\n")
+
+
+def test_a_table_with_a_bad_cell_does_not_replace_the_deployed_one(site):
+    write(site.folder, {"limits.csv": "id;max\na;80\n"})
+    source = 'table T = csv("limits.csv")\n' + rule("r.csv", ".lookup(T, id).emit(over: v > T.max)")
+    with site.run(r=source) as run:
+        for table in ("id;max\na;1.250\n", "id;max\na;8%\n", "id;Max\na;1\n", "id;max\na;2\na;1\n"):
+            write(site.folder, {"limits.csv": table})
+            result = local("apply", site.folder, "--server", run.url)
+            assert result.returncode == 1 and "E095" in result.stdout + result.stderr, result.stderr
+        site.send({"id": "a", "v": 50})
+        site.expect("r.csv", "over|\nfalse|\n")
 
 
 @pytest.mark.parametrize("channel, expected", [(pty.openpty, b"<?[31m\\u009b>"), (os.pipe, b"<\x1b[31m\xc2\x9b>")])

@@ -110,7 +110,7 @@ CALCULATIONS = [
     LOOKUP + ".where(w > T.v)",
     LOOKUP + '.where(w > (T["v"] ?? 0))',
     LOOKUP + ".emit(x: round(T.v))",
-    LOOKUP + ".emit(x: to_float(T.v))",
+    LOOKUP + ".where(w > to_float(T.v))",
     LOOKUP + ".emit(limit: T.v, over: w > limit)",
     LOOKUP + ".emit(w, limit: T.v)\nstream Over = S.where(w > limit)",
     LOOKUP + ".partition_by(topic(1)).window(1h).aggregate(x: sum(T.v))",
@@ -153,6 +153,13 @@ def test_every_calculation_refuses_a_doubtful_cell(tmp_path, rule):
         (",", ["2026-03-05", "2026-03-06 00:00:00"], 'date(now(), "UTC") >= T.v', 3),
         (",", ["2026-03-05", "2026-03-05 10:00"], "now() > timestamp(T.v)", None),
         (",", ["05.03.2026"], 'now() > parse_time(T.v, "%d.%m.%Y", "UTC")', None),
+        (",", ['"Monday, March 30, 2026"'], "w > T.v", 2),
+        (",", ["2026-03-05", "tbd"], "w > T.v", 3),
+        (",", ["03-30"], 'date(now(), "UTC") > T.v', 2),
+        (",", ["\u22125"], "w > T.v", 2),
+        (";", ["1.250"], "w == to_float(T.v)", 2),
+        (",", ["17", "A3"], "w == to_int(T.v)", None),
+        (",", ["007", "12"], "w > to_int(T.v)", None),
         (",", ["north", "south"], "w > T.v", None),
         (",", ["17", "A3"], 'w == T.v or "a" + T.v == w', None),
         (",", ["17", "n/a"], "w > (to_float(T.v) ?? 0)", None),
@@ -275,3 +282,36 @@ def test_a_local_date_in_a_date_function_is_named_and_counted(tmp_path):
     result = with_table(tmp_path, table, LOOKUP + ".emit(x: now() > timestamp(T.v))", each_row(2))
     assert values(result) == [None, True]
     assert "line 2: the cell `05.03.1969`" in result.stderr and "mistyped" in result.stderr
+
+
+def test_data_with_the_names_of_fields_is_no_header(tmp_path):
+    rule = SOURCE + ".lookup(T, id: topic(1)).where(temperature > humidity).emit(x: T)"
+    result = with_table(tmp_path, "id,a,b\nd,temperature,humidity\n", rule, '>s/d {"temperature":2,"humidity":1}\n')
+    assert values(result) == [{"id": "d", "a": "temperature", "b": "humidity"}]
+
+
+@pytest.mark.parametrize("others, text", [([], "192.168.178.101"), ([21.5], "192.168.178.101"), ([21.5], "1.100.200")])
+def test_an_address_or_a_version_changes_no_number(tmp_path, others, text):
+    cells = [1.254, *others, text]
+    files = {"r.vpl": BROKER + SOURCE + ".where(v > 0 or true).emit(x: v)", "e.csv": column(",", cells)}
+    assert values(run(tmp_path, files, "simulate", "r.vpl", "e.csv")) == cells
+
+
+@pytest.mark.parametrize("ids", [["1.10", "1.20"], ["1.5E3"]])
+def test_a_topic_has_the_spelling_of_the_cell(tmp_path, ids):
+    rule = 'stream S = timer(1m).unnest(T).to(mq, topic: "cmnd/${device}", payload: "ON", expires: 1m)'
+    result = with_table(tmp_path, "Device\ndevice\n" + "\n".join(ids), rule, "@0s >a {}\n@61s >a {}\n")
+    assert result.stdout.split() == ["ON"] * len(ids)
+    result = run(tmp_path, {}, "simulate", "r.vpl", "r.evt", "--topic")
+    assert result.stdout.split()[::2] == [f"cmnd/{name}" for name in ids]
+
+
+def test_other_uses_of_a_name_do_not_refuse_a_table(tmp_path):
+    rule = "fn twice(p): p.v * 2\n" + LOOKUP + '.emit(x: [twice(body), T.v, split(T.list, ",")])'
+    result = with_table(tmp_path, 'id,v,list\na,3,"1,2"\nb,high,\n', rule, '>s/a {"body":{"v":4}}\n')
+    assert values(result) == [[8, "3", ["1", "2"]]]
+
+
+def test_a_column_in_another_letter_case_is_named_after_unnest(tmp_path):
+    result = with_table(tmp_path, "Device\na\n", SOURCE + ".unnest(T).emit(device)", "")
+    assert "`Device` differs only in letter case" in result.stderr

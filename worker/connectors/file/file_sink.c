@@ -156,7 +156,7 @@ static int append_run(struct run *run, struct workdir_file *file, struct text_bu
 {
     OWNED(report) report = {.delimiter = run->items[0].traits.has_semicolons ? ';' : ','};
     bool is_csv = run->items[0].traits.is_row;
-    int rc = is_csv ? report_open(&report, file, why) : 0;
+    int rc = is_csv ? report_open(&report, file, payload_of(&run->items[0]), why) : 0;
     for (uint32_t i = 0; is_csv && rc == 0 && i < run->count; i++)
         run->refusals[i] = report_add_columns(&report, payload_of(&run->items[i]));
     if (is_csv && rc == 0) rc = report_prepare(&report, file, why);

@@ -117,7 +117,25 @@ static bool is_unused(struct text content)
            (text_starts_with(content, MARK) && strcspn(rest.data, "\r\n") == rest.length);
 }
 
-int report_open(struct report *report, struct workdir_file *file, struct text_builder *why)
+static void collect_names(struct map *names, struct text object)
+{
+    OWNED(text_builder) scratch = {0};
+    struct scan_value key, value;
+    if (scan_large_document(object, &value) != SCAN_OK || value.kind != SCAN_OBJECT) return;
+    for (struct scan_cursor at = scan_cursor_of(object); scan_next_member(&at, &key, &value);)
+        map_put(names, cell_text(&scratch, key, true), names);
+}
+
+/* Returns why rows with these names cannot be appended to a file that another program has saved, or NULL. */
+static const char *problem_of_foreign(const struct csv_reader *csv, struct text head, const struct map *names)
+{
+    if (!text_is_utf8(head)) return TEXT_ENCODING_ERROR;
+    for (uint32_t i = 0; i < csv->columns_count; i++)
+        if (map_get(names, csv->columns[i].name) != NULL) return NULL;
+    return names->count == 0 ? NULL : "its first row names none of the rule's fields";
+}
+
+int report_open(struct report *report, struct workdir_file *file, struct text first, struct text_builder *why)
 {
     OWNED(text_builder) buffer = {0};
     ssize_t length = pread(file->fd, text_builder_reserve(&buffer, HEAD_BYTES), HEAD_BYTES, 0);
@@ -129,11 +147,19 @@ int report_open(struct report *report, struct workdir_file *file, struct text_bu
         return length == 0 || ftruncate(file->fd, 0) == 0 ? 0 : workdir_fail(why);
     }
     const char *last = length == HEAD_BYTES ? memrchr(head.data, '\n', head.length) : NULL;
-    const char *start = head.data + (text_starts_with(head, MARK) ? strlen(MARK) : 0);
-    OWNED(csv_reader) csv = {.rest = text_slice(start, (size_t)((last == NULL ? head.data + length : last) - start))};
-    report->needs_mark = start == head.data && text_is_utf8(csv.rest);
-    if (csv_read_header(&csv) != 0) {
-        text_append_format(why, "correct or rename the file, because its header cannot be read: %s", csv.error);
+    struct text lines =
+        text_without_mark(text_slice(head.data, last == NULL ? head.length : (size_t)(last - head.data)));
+    OWNED(map) names = {0};
+    collect_names(&names, first);
+    OWNED(csv_reader) csv = {.rest = lines, .has_more = last != NULL, .expected = &names};
+    report->needs_mark = lines.data == head.data;
+    int rc = csv_read_header(&csv);
+    const char *problem = rc == ERR_PARSE      ? csv.error
+                          : rc != 0            ? "it is too long"
+                          : report->needs_mark ? problem_of_foreign(&csv, lines, &names)
+                                               : NULL;
+    if (problem != NULL) {
+        text_append_format(why, "correct or rename the file, because its header cannot be read: %s", problem);
         return ERR_IO;
     }
     for (uint32_t i = 0; i < csv.columns_count; i++)

@@ -17,9 +17,10 @@ struct report { /* The rows for one write to one file. The caller sets `delimite
     size_t header_bytes; /* The offset of the line break after the header, or 0 if the file has none. */
 };
 
-/* Reads the header, and empties a file that is blank or ends within its header. Returns ERR_IO with the problem and its
- * fix in *why. */
-MUST_CHECK int report_open(struct report *report, struct workdir_file *file, struct text_builder *why);
+/* Reads the header, and empties a file that is blank or ends within its header. The fields of `first`, the first
+ * output, identify the header below a title. Returns ERR_IO with the problem and its fix in *why. */
+MUST_CHECK int report_open(struct report *report, struct workdir_file *file, struct text first,
+                           struct text_builder *why);
 /* Adds the fields of a JSON object to the columns. Returns NULL, or a static reason why it cannot be a row. */
 const char *report_add_columns(struct report *report, struct text object);
 /* Call it after the last report_add_columns, and before the first report_add_row. It may replace the file, to add

@@ -477,11 +477,33 @@ TEST(an_old_journal_sees_the_cells_of_a_table_typed_one_by_one)
     EXPECT("1.10:raised@101 ", SEND, 101, "d/1.10", "{\"t\":1100}");
 }
 
+TEST(a_deployed_rule_ignores_an_invalid_path_as_before)
+{
+    OWNED(twins) t = {.compile = {.was_accepted = true, .mode = VPL_SIMULATE}};
+    twins_open(&t, "connector F = file(path: \"o\")\n" KEYED
+                   ".alarm(when: t > 80).to(F, path: \"/o\").to(F, path: format(\"{}\", t))");
+    EXPECT("a:raised@100 a:raised@100 ", SEND, 100, "d/a", HOT);
+}
+
 TEST(a_deployed_rule_keeps_the_numbers_of_a_column_that_is_now_refused)
 {
     OWNED(twins) t = {.csv = "id;max\na;65,5\nb;80%\n", .compile.was_accepted = true};
     twins_open(&t, LIMITED("when: t > T.max"));
     EXPECT("a:raised@100 ", SEND, 100, "d/a", HOT);
+}
+
+#define LISTED \
+    "fn is_muted(name):\n    for row in T:\n        if row.id == name:\n            return true\n    false\n" KEYED \
+    ".alarm(when: t > 80 and not is_muted(topic(1)))"
+TEST(an_edited_list_is_tested_against_the_held_readings)
+{
+    OWNED(twins) t = {.csv = "id\na\n"};
+    twins_open(&t, LISTED);
+    EXPECT("", SEND, 100, "d/a", HOT);
+    EXPECT("b:raised@100 ", SEND, 100, "d/b", HOT);
+    t.csv = "id\nb\n";
+    EXPECT_EDIT("", 110, LISTED);
+    EXPECT("a:raised@110 b:cleared@110 ", WAIT, 110);
 }
 
 TEST(an_edited_file_is_tested_against_the_held_readings)
