@@ -190,12 +190,10 @@ static bool refuse(struct http_connection *hc, unsigned status, const char *code
 /* Checks the size of the body as far as it is known. Returns false if the request was refused. */
 static bool check_body_size(struct http_connection *hc)
 {
+    static const struct http_problem too_large = {
+        .status = 413, .code = "body_too_large", .text = "the request body exceeds the size limit"};
     if (hc->request->body.length + hc->body.left <= hc->request->body_bytes_max) return true;
-    char text[128];
-    (void)snprintf(text, sizeof text, "the request body has at least %llu bytes, but the limit is %zu bytes",
-                   (unsigned long long)(hc->request->body.length + hc->body.left), (size_t)hc->request->body_bytes_max);
-    http_refuse(hc, &(struct http_problem){.status = 413, .code = "body_too_large", .text = text},
-                hc->request->body_bytes_max);
+    http_refuse(hc, &too_large, hc->request->body_bytes_max);
     return false;
 }
 

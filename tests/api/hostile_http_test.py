@@ -296,11 +296,8 @@ def test_a_body_over_the_limit_gets_413_before_it_is_sent(server, length):
         closes=True,
     )
     assert response.status == 413
-    error = response.error()
-    assert re.fullmatch(
-        r"the request body has at least \d{7,} bytes, but the limit is 1048576 bytes", error.pop("error")
-    )
-    assert error == {
+    assert response.error() == {
+        "error": "the request body exceeds the size limit",
         "code": "body_too_large",
         "request_id": "r-7",
         "limit_bytes": 1048576,
