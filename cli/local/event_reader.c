@@ -4,7 +4,6 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "cli/core/input.h"
 #include "common/base/payload_text.h"
 #include "common/json/number_short.h"
 #include "common/engine/time/time_field.h"
@@ -276,7 +275,6 @@ static int read_block(struct event_reader *reader)
 int event_reader_open(struct event_reader *out, const struct event_input *input)
 {
     *out = (struct event_reader){.input = *input, .csv.expected = input->expected, .evt.allows_malformed = true};
-    out->evt.requires_utf8 = input_has_extension(input->path, ".evt");
     int rc = lines_open(&out->lines, input->path, input->is_interrupted);
     if (rc != 0) return rc;
     if (!input->is_csv) return read_block(out) == ERR_IO ? ERR_IO : 0;

@@ -210,7 +210,6 @@ static int read_event(struct evt_reader *reader, struct arena *arena, struct tex
                       struct evt_error *why)
 {
     struct evt_event event = {.line = reader->line, .has_time = reader->has_batch, .time_ms = reader->batch_ms};
-    struct text whole = line;
     if (text_starts_with(line, "@")) {
         struct text token = consume_token(&line);
         if (parse_duration(skip(token, 1), &event.time_ms) != 0)
@@ -224,9 +223,6 @@ static int read_event(struct evt_reader *reader, struct arena *arena, struct tex
         if (read_metadata(reader, arena, &line, &event.metadata, why) != 0) return ERR_PARSE;
     }
     int rc = read_payload(reader, arena, line, &event, why);
-    /* A line without any syntax of this format may be a recorded payload, which can contain any bytes. */
-    bool has_syntax = line.data != whole.data || (rc == 0 && event.type.length > 0);
-    if (reader->requires_utf8 && has_syntax && !text_is_utf8(whole)) return fail(reader, why, TEXT_ENCODING_ERROR);
     if (rc != 0 && reader->allows_malformed) {
         event.type = text_slice(NULL, 0);
         event.fields = line;

@@ -38,7 +38,6 @@ struct evt_reader {
     /* If the caller sets this flag, a malformed payload is returned unchanged instead of causing an error. simulate
      * then treats it as a rejected input. */
     bool allows_malformed;
-    bool requires_utf8; /* For a handwritten file, in which other bytes mean another encoding. */
 };
 
 static inline struct evt_reader evt_reader_of(struct text source)

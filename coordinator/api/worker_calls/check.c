@@ -106,7 +106,7 @@ static struct run_edit edit_of(struct draft *draft, const char *name, const stru
 
 static size_t program_bytes(const struct run_assignment *assignment)
 {
-    size_t bytes = strlen(assignment->source);
+    size_t bytes = text_of(assignment->source).length;
     for (uint32_t i = 0; i < assignment->files.items_count; i++) bytes += strlen(assignment->files.items[i].value);
     return bytes;
 }

@@ -83,8 +83,12 @@ def test_influxdb_guide(scene, influx):
 
 def test_webhook_guide(scene, chat):
     run_example(scene, "chat-alert")
-    wait_until(lambda: len(chat.requests) >= 2, 30, "two messages")
-    assert chat.events() == [{"text": "Oven 1: alarm raised at 262 °C"}, {"text": "Oven 1: alarm cleared at 230 °C"}]
+    wait_until(lambda: len(chat.requests) >= 4, 30, "four messages")
+    assert sorted(chat.events(), key=lambda event: "channel" in event["text"]) == [
+        {"text": f"Oven {oven}: alarm {change} °C"}
+        for oven in ("1", "&lt;!channel&gt; (at)all")
+        for change in ("raised at 262", "cleared at 230")
+    ]
     assert {(r.path, r.headers["content-type"]) for r in chat.requests} == {
         ("/services/T0/B0/secret", "application/json")
     }
