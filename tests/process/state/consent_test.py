@@ -246,7 +246,10 @@ def test_the_status_of_a_reset_depends_only_on_its_rule(site):
         1,
     )
     for name in "waits", "unplaced":
-        result = perun(site.cluster, "reset-state", f"g/{name}", "--yes", "--wait", "0.3")
+        for _ in range(20):  # Every second, `waits` is busy for a moment while it tries another worker.
+            result = perun(site.cluster, "reset-state", f"g/{name}", "--yes", "--wait", "0.3")
+            if "group_busy" not in result.stderr:
+                break
         assert result.returncode == 4 and result.stderr.count("pipeline") == 1 and name in result.stderr, result
 
 

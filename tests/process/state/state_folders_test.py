@@ -123,6 +123,24 @@ def test_previous_primary_continues_if_the_promoted_standby_returns_empty(tmp_pa
         total.source.close(), total.results.close()
 
 
+def test_a_known_worker_at_the_address_of_the_promoted_standby_does_not_replace_it():
+    flags = ["--ping-misses", "600"]  # The frozen standby stays connected, and is promoted.
+    with Cluster(coordinators=1, workers=3, coordinator_flags=flags, worker_flags=flags) as cluster:
+        total, (primary, standby) = Sum(cluster), pair(cluster)
+        (other,) = (worker for worker in cluster.workers if worker not in (primary, standby))
+        other.kill()
+        standby.process.freeze()
+        primary.kill()
+        cluster.coordinators[0].process.wait_line("triggering failover")
+        standby.kill()
+        other.port, standby.port = standby.port, other.port  # As when containers start in another order.
+        other.start(), primary.start()
+        wait_until(lambda: "at the same address" in (cluster.placements_of("g")["p"]["error"] or ""), what="the wait")
+        standby.start()
+        total.check()
+        assert cluster.placements_of("g")["p"]["states_lost"] == 0
+
+
 def test_swapped_directories_do_not_run_an_outdated_copy():
     with Cluster(coordinators=1, workers=2, coordinator_flags=NO_WAIT) as cluster:
         total, (primary, standby) = Sum(cluster), pair(cluster)
