@@ -32,6 +32,7 @@ static enum payload_kind kind_of(const struct outbox_item *item)
 static struct batch_member member_of(struct batcher *batcher, const struct outbox_item *item)
 {
     struct batch_member member = {.position = item->position, .kind = (uint8_t)kind_of(item), .is_ordered = true};
+    member.rank = item->number > batcher->last_rank ? item->number : batcher->last_rank + 1;
     uint64_t hash = item->traits.key_hash;
     bool has_key = hash != 0;
     if (batcher->parallel == 1 || (!has_key && !batcher->allows_any_order)) return member;
@@ -51,7 +52,7 @@ static size_t bytes_of_member(const struct batcher *batcher, struct batch_member
 
 static bool is_refused(const struct batcher *batcher, struct batch_member member)
 {
-    return refusals_of(&batcher->refusals, member.key).count > 0;
+    return refusals_of(&batcher->refusals, member.key).rank > 0;
 }
 
 void batcher_gather(struct batcher *batcher)
@@ -68,10 +69,13 @@ void batcher_gather(struct batcher *batcher)
         /* An earlier version of the program or of perun may have given the same device another key, or none. */
         bool is_new = item.output_id.series != batcher->series || item.traits.hash_version != batcher->hash_version;
         if (is_new && batcher->outbox->sent > 0 && batcher->blocked == 0 && batcher->parallel > 1) return;
+        struct batch_member member = member_of(batcher, &item);
+        batcher->last_rank = member.rank;
+        if (is_new) batcher->series_rank = member.rank;
         batcher->series = item.output_id.series;
         batcher->hash_version = item.traits.hash_version;
-        batch_append(candidates, member_of(batcher, &item));
-        batcher->blocked += is_refused(batcher, candidates->members[candidates->count - 1]);
+        batch_append(candidates, member);
+        batcher->blocked += is_refused(batcher, member);
         batcher->candidate_bytes += item.payload.length;
         outbox_sent(batcher->outbox);
     }
@@ -129,7 +133,7 @@ bool batcher_fill(struct batcher *batcher, struct batch *batch, uint64_t now_ms)
     for (uint32_t i = 0; i < candidates->count; i++) {
         struct batch_member candidate = candidates->members[i];
         if (!filling.is_closed && !must_wait(batcher, candidate, was_skipped) &&
-            refusals_is_due(&batcher->refusals, candidate.key, candidate.position, now_ms) &&
+            refusals_is_due(&batcher->refusals, batch_output(candidate), now_ms) &&
             try_add(batcher, &filling, candidate))
             continue;
         was_skipped[candidate.key] = true;
@@ -176,25 +180,11 @@ bool batcher_pick(struct batcher *batcher, struct batch *batch, uint64_t since)
     return take(batcher, batch, best);
 }
 
-bool batcher_overtake(struct batcher *batcher, struct batch *batch)
-{
-    struct batch_member *next = NULL;
-    uint32_t seen = 0;
-    for (uint32_t i = 0; i < batcher->candidates.count; i++) {
-        struct batch_member *candidate = &batcher->candidates.members[i];
-        if (candidate->key != BATCHER_NO_KEY || seen++ == 0) continue;
-        if (next == NULL || candidate->position > batcher->overtaker_position) next = candidate;
-        if (candidate->position > batcher->overtaker_position) break;
-    }
-    if (next != NULL) batcher->overtaker_position = next->position;
-    return batch->overtakes = take(batcher, batch, next);
-}
-
 static void empty(struct batcher *batcher, struct batch *batch)
 {
     set_held(batcher, batch, false);
     batch->count = batch->from = batch->to = 0;
-    batch->overtakes = false;
+    outbox_free(&batch->preview);
 }
 
 static int compare_positions(const void *a, const void *b)
@@ -206,12 +196,90 @@ static int compare_positions(const void *a, const void *b)
 void batcher_put_back(struct batcher *batcher, struct batch *batch)
 {
     struct batch *candidates = &batcher->candidates;
-    for (uint32_t i = batch->from; i < batch->count; i++) {
+    for (uint32_t i = batch->from; i < batch->count && !batch_is_preview(batch); i++) {
         batch->members[i].ends_part = false;
         batch_append(candidates, batch->members[i]);
         batcher->candidate_bytes += bytes_of_member(batcher, batch->members[i]);
     }
     qsort(candidates->members, candidates->count, sizeof *candidates->members, compare_positions);
+    empty(batcher, batch);
+}
+
+/* ---- Previews ---- */
+
+bool batcher_was_previewed(const struct batcher *batcher, struct batch_member member)
+{
+    struct outbox_item item;
+    if (LIKELY(batcher->refusals.previews_count == 0)) return false;
+    outbox_get(batcher->outbox, member.position, &item);
+    return refusals_was_previewed(&batcher->refusals, member.rank, item.output_id.count);
+}
+
+static bool may_preview(const struct batcher *batcher, struct batch_member member, bool only_without_key)
+{
+    return !batcher->is_held[member.key] && (!only_without_key || member.key == BATCHER_NO_KEY);
+}
+
+/* A scan skips to the newest series, because an edit has probably corrected the outputs. */
+static struct refusals_choices find_previews(const struct batcher *batcher, bool only_without_key)
+{
+    struct refusals_choices choices = {0};
+    bool follows_refusal = false;
+    for (uint32_t i = 0; i < batcher->candidates.count; i++) {
+        struct batch_member member = batcher->candidates.members[i];
+        bool was_refused = refusals_of(&batcher->refusals, member.key).rank == member.rank;
+        follows_refusal |= was_refused;
+        if (was_refused || !follows_refusal || !may_preview(batcher, member, only_without_key) ||
+            batcher_was_previewed(batcher, member))
+            continue;
+        if (choices.next == 0) choices.next = member.rank;
+        if (choices.unscanned == 0 && member.rank > batcher->refusals.streak.scanned_rank &&
+            member.rank >= batcher->series_rank)
+            choices.unscanned = member.rank;
+        choices.newest = member.rank;
+    }
+    return choices;
+}
+
+bool batcher_preview(struct batcher *batcher, struct batch *batch, const struct connection_publication *newest,
+                     bool only_without_key)
+{
+    struct refusals_choices choices = find_previews(batcher, only_without_key);
+    if (newest != NULL && newest->number > batcher->last_rank) choices.newest = newest->number;
+    uint64_t rank = refusals_choose_preview(&batcher->refusals, choices);
+    const struct batch_member *candidate = batcher->candidates.members;
+    struct outbox_item item;
+    if (rank == 0) return false;
+    if (rank > batcher->last_rank) {
+        outbox_append(&batch->preview, newest);
+        outbox_get(&batch->preview, 0, &item);
+        batch_append(batch, member_of(batcher, &item));
+    } else {
+        while (candidate->rank != rank) candidate++;
+        outbox_get(batcher->outbox, candidate->position, &item);
+        struct connection_publication copy = outbox_publication(&item);
+        outbox_append(&batch->preview, &copy);
+        batch_append(batch, *candidate);
+    }
+    batch->to = 1;
+    if (may_preview(batcher, batch->members[0], only_without_key) && !outbox_item_is_expired(&item)) {
+        set_held(batcher, batch, true);
+        return true;
+    }
+    batch->count = 0; /* Another batch may hold the key. */
+    empty(batcher, batch);
+    return false;
+}
+
+void batcher_on_preview_accepted(struct batcher *batcher, struct batch *batch, uint64_t request)
+{
+    struct outbox_item item, oldest;
+    outbox_get(&batch->preview, 0, &item);
+    oldest = item;
+    if (batcher->candidates.count > 0) outbox_get(batcher->outbox, batcher->candidates.members[0].position, &oldest);
+    refusals_on_preview_accepted(&batcher->refusals,
+                                 (struct refusals_preview){batch_output(batch->members[0]), item.output_id.count},
+                                 request, item.output_id.series != oldest.output_id.series);
     empty(batcher, batch);
 }
 
@@ -236,6 +304,7 @@ void batch_split_part(struct batch *batch)
 void batch_free(struct batch *batch)
 {
     free(batch->members);
+    outbox_free(&batch->preview);
 }
 
 void batcher_free(struct batcher *batcher)

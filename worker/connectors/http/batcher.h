@@ -3,7 +3,7 @@
 #pragma once
 
 #include "worker/connectors/api/outbox.h"
-#include "worker/connectors/http/refusals.h"
+#include "worker/connectors/api/refusals.h"
 
 #define BATCHER_NO_KEY 0u /* The key of the outputs that have none and are sent serially. */
 
@@ -11,6 +11,7 @@ enum payload_kind { PAYLOAD_JSON, PAYLOAD_TEXT, PAYLOAD_BINARY }; /* Binary payl
 
 struct batch_member {
     uint64_t position; /* In the outbox. */
+    uint64_t rank; /* See struct refusals_output. In a pipeline with a feed, it is the output's number. */
     uint16_t key; /* Below REFUSALS_KEYS. */
     uint8_t kind; /* An enum payload_kind. */
     bool is_ordered; /* If false, the key is arbitrary and the output may be sent at any time. */
@@ -22,7 +23,8 @@ struct batch {
     struct batch_member *members;
     uint32_t count, capacity;
     uint32_t from, to; /* The part to send next. The members before it are settled. */
-    bool overtakes; /* The only member is sent ahead of a refused output with the same key. */
+    /* Empty, or a copy of the only member, which is sent as a preview (refusals.h) and stays queued. */
+    struct outbox preview;
 };
 
 struct batcher {
@@ -37,10 +39,20 @@ struct batcher {
     size_t candidate_bytes;
     uint64_t series; /* That of the newest candidate. */
     uint8_t hash_version; /* The trait of the newest candidate. */
-    uint64_t overtaker_position; /* The last output that batcher_overtake selected. */
+    uint64_t last_rank; /* That of the newest candidate. */
+    uint64_t series_rank; /* The first output of `series`. */
     uint32_t unordered_count;
     bool is_held[REFUSALS_KEYS];
 };
+
+static inline struct refusals_output batch_output(struct batch_member member)
+{
+    return (struct refusals_output){member.rank, member.key};
+}
+static inline bool batch_is_preview(const struct batch *batch)
+{
+    return !outbox_is_empty(&batch->preview);
+}
 
 /* Takes candidates from the outbox. Those of refused keys count against a separate, much higher limit. */
 void batcher_gather(struct batcher *batcher);
@@ -50,8 +62,11 @@ bool batcher_fill(struct batcher *batcher, struct batch *batch, uint64_t now_ms)
 /* Selects one output to test a server that has refused others. Prefers keys that were never refused, then those that
  * were refused longest ago. Skips the keys that were refused after the request number `since`. */
 bool batcher_pick(struct batcher *batcher, struct batch *batch, uint64_t since);
-/* Selects an output without a key that waits behind a refused one. Successive calls take turns among them. */
-bool batcher_overtake(struct batcher *batcher, struct batch *batch);
+/* Selects a preview, if one is due. `newest` is NULL or a result of connection_events.peek_newest. */
+bool batcher_preview(struct batcher *batcher, struct batch *batch, const struct connection_publication *newest,
+                     bool only_without_key);
+void batcher_on_preview_accepted(struct batcher *batcher, struct batch *batch, uint64_t request); /* Empties it. */
+bool batcher_was_previewed(const struct batcher *batcher, struct batch_member member);
 void batcher_put_back(struct batcher *batcher, struct batch *batch); /* Its unsettled members become candidates. */
 void batcher_free(struct batcher *batcher);
 /* Moves on to the batch's next part. After the last part, releases the keys and empties the batch. */

@@ -1,7 +1,8 @@
 /* The lifecycle of the HTTP sink. A failed request keeps its batch and takes the connection down. The runtime's next
  * connection attempt sends a single request. Parallel requests resume after that request succeeds.
  *
- * After a 403, an attempt tries several keys in turn, because the server may refuse only some (refusals.h). */
+ * A status such as 400 or 403 may concern only some outputs (refusals.h). The sink therefore tries other outputs before
+ * it takes the connection down, and again in each attempt. */
 #include "worker/connectors/http/http_sink.h"
 
 #include <stdatomic.h>
@@ -17,7 +18,7 @@
 #define WAITING_MAX 32u /* Queued outputs beyond one batch. The limit is small because a close drains the queue. */
 #define WAITING_MS 1000u /* The queue of a slow server is limited to this much work. */
 #define LOOKAHEAD_PER_REQUEST 16u
-#define PICKS_MAX 16u /* The number of requests after which a connection attempt fails with a 403. */
+#define PICKS_MAX 16u /* The number of keys that a connection attempt tries. */
 #define BLOCKED_POLL_MS 250u
 
 enum http_phase {
@@ -64,7 +65,10 @@ static void sink_disconnect(struct connection *connection)
 {
     struct http_sink *sink = sink_of(connection);
     drop_probe(sink);
-    for (uint32_t i = 0; i < sink->batcher.parallel; i++) transfer_free(&sink->transfers, &sink->requests[i].transfer);
+    for (struct sink_request *request = sink->requests; request < sink->requests + sink->batcher.parallel; request++) {
+        transfer_free(&sink->transfers, &request->transfer);
+        if (batch_is_preview(&request->batch)) batcher_put_back(&sink->batcher, &request->batch);
+    }
     sink->phase = HTTP_DOWN;
 }
 
@@ -103,25 +107,26 @@ static bool may_start(const struct http_sink *sink)
     return sink->phase == HTTP_UP || (sink->phase == HTTP_DRAINING && now_ms(sink) < sink->drain_until_ms);
 }
 
-static bool has_expired_member(const struct http_sink *sink, const struct batch *batch)
+static bool has_obsolete_member(const struct http_sink *sink, const struct batch *batch)
 {
     struct outbox_item item;
     for (uint32_t i = batch->from; i < batch->to; i++) {
         outbox_get(&sink->queue.outbox, batch->members[i].position, &item);
-        if (outbox_item_is_expired(&item)) return true;
+        if (outbox_item_is_expired(&item) || batcher_was_previewed(&sink->batcher, batch->members[i])) return true;
     }
     return false;
 }
 
-/* Splits the batch until its next part has no expired output, or it is empty. */
-static void skip_expired(struct http_sink *sink, struct batch *batch)
+/* Splits the batch until it is empty, or its next part has no output that has expired or arrived as a preview. */
+static void skip_obsolete(struct http_sink *sink, struct batch *batch)
 {
-    while (has_expired_member(sink, batch)) {
+    while (has_obsolete_member(sink, batch)) {
         if (batch->to - batch->from > 1) {
             batch_split_part(batch);
             continue;
         }
-        atomic_fetch_add_explicit(&sink->queue.base.options.stats->outputs_expired, 1, memory_order_relaxed);
+        if (!batcher_was_previewed(&sink->batcher, batch->members[batch->from]))
+            atomic_fetch_add_explicit(&sink->queue.base.options.stats->outputs_expired, 1, memory_order_relaxed);
         sink_queue_deliver(&sink->queue, batch->members[batch->from].position);
         batcher_finish_part(&sink->batcher, batch);
     }
@@ -129,7 +134,7 @@ static void skip_expired(struct http_sink *sink, struct batch *batch)
 
 static void start(struct http_sink *sink, struct sink_request *request)
 {
-    skip_expired(sink, &request->batch);
+    if (!batch_is_preview(&request->batch)) skip_obsolete(sink, &request->batch);
     if (request->batch.count == 0) return;
     request->started_ms = now_ms(sink);
     request->number = ++sink->batcher.refusals.requests;
@@ -198,8 +203,12 @@ static void on_wake(struct sink_queue *queue)
 static void on_delivered(struct http_sink *sink, struct sink_request *request)
 {
     struct batch *batch = &request->batch;
+    if (batch_is_preview(batch)) {
+        batcher_on_preview_accepted(&sink->batcher, batch, request->number);
+        return;
+    }
     for (const struct batch_member *at = batch->members + batch->from; at < batch->members + batch->to; at++) {
-        refusals_on_accepted(&sink->batcher.refusals, at->key, at->position, request->number, batch->overtakes);
+        refusals_on_accepted(&sink->batcher.refusals, batch_output(*at), request->number);
         sink_queue_deliver(&sink->queue, at->position);
     }
     batcher_finish_part(&sink->batcher, batch);
@@ -207,7 +216,9 @@ static void on_delivered(struct http_sink *sink, struct sink_request *request)
 
 static void on_rejected(struct http_sink *sink, struct batch *batch, const char *reason)
 {
-    if (batch->to - batch->from > 1) {
+    if (batch_is_preview(batch)) {
+        batcher_put_back(&sink->batcher, batch);
+    } else if (batch->to - batch->from > 1) {
         batch_split_part(batch);
     } else if (sink->phase == HTTP_DRAINING && sink->queue.base.has_successor) {
         sink->drain_until_ms = 0; /* The dead letter target may be closed already, so leave this to the successor. */
@@ -221,6 +232,9 @@ static const char *fix_for(enum request_outcome outcome)
 {
     if (outcome == REQUEST_REFUSED) return "correct the connector's URL or credentials";
     if (outcome == REQUEST_FORBIDDEN) return "correct the connector's credentials, or the recipient's permissions";
+    if (outcome == REQUEST_INVALID)
+        return "correct the connector's URL or the rule's outputs; to discard the outputs that get this status, add it "
+               "to `reject_status`";
     if (outcome == REQUEST_THROTTLED) return "send fewer requests with `batch` or `.throttle`, or raise the rate limit";
     return "repair the server; only if one event causes the error, add the status to `reject_status`";
 }
@@ -230,7 +244,7 @@ static void on_failed(struct http_sink *sink, struct sink_request *request, stru
 {
     struct connection *connection = &sink->queue.base;
     bool was_retry = request->is_retry;
-    if (request->batch.overtakes) batcher_put_back(&sink->batcher, &request->batch);
+    if (batch_is_preview(&request->batch)) batcher_put_back(&sink->batcher, &request->batch);
     request->is_retry = request->batch.count > 0;
     /* A single failure, such as that of one server behind a load balancer, does not stop the other requests. */
     if (result.outcome == REQUEST_FAILED && !was_retry && sink->phase == HTTP_UP) return;
@@ -248,41 +262,56 @@ static void on_failed(struct http_sink *sink, struct sink_request *request, stru
              text_builder_cstr(&reason));
 }
 
-/* Continues a connection attempt with another output. Returns false if the attempt has failed. An output overtakes only
- * directly after a refusal, so that the server has had almost no time to recover. */
-static bool try_other_output(struct http_sink *sink, struct sink_request *request, bool may_overtake)
+/* A key that gets a 403 is probably a blocked recipient, so its later outputs prove nothing. */
+static bool select_preview(struct http_sink *sink, struct batch *batch, enum request_outcome outcome)
+{
+    const struct connection_options *options = &sink->queue.base.options;
+    struct connection_publication newest;
+    bool has_newest = sink->batcher.refusals.streak.wants_newest && options->events->peek_newest != NULL &&
+                      options->events->peek_newest(options->self, &newest);
+    return batcher_preview(&sink->batcher, batch, has_newest ? &newest : NULL, outcome == REQUEST_FORBIDDEN);
+}
+
+/* Continues after a refusal, with a preview only if no output can be sent in order. Returns false if the connection or
+ * the attempt has failed. */
+static bool try_other_output(struct http_sink *sink, struct sink_request *request, enum request_outcome outcome)
 {
     struct batcher *batcher = &sink->batcher;
-    if (sink->phase != HTTP_CONNECTING || batcher->refusals.requests - sink->requests_before >= PICKS_MAX) return false;
+    bool is_up = sink->phase == HTTP_UP;
+    if (is_up ? refusals_is_outage(&batcher->refusals, now_ms(sink)) : sink->phase != HTTP_CONNECTING) return false;
     batcher_gather(batcher);
-    if (!(may_overtake && batcher_overtake(batcher, &request->batch)) &&
-        !batcher_pick(batcher, &request->batch, sink->requests_before))
-        return false;
+    bool has_output = is_up ? batcher_fill(batcher, &request->batch, now_ms(sink))
+                            : batcher->refusals.requests - sink->requests_before < PICKS_MAX &&
+                                  batcher_pick(batcher, &request->batch, sink->requests_before);
+    if (!has_output && (sink->transfers.running > 0 || !select_preview(sink, &request->batch, outcome))) return is_up;
     start(sink, request);
     return true;
 }
 
 /* Returns true if the output has become a dead letter. */
-static bool on_forbidden(struct http_sink *sink, struct sink_request *request, const char *reason)
+static bool on_ambiguous(struct http_sink *sink, struct sink_request *request, struct request_result result,
+                         const char *reason)
 {
     struct refusals *refusals = &sink->batcher.refusals;
     struct batch *batch = &request->batch;
     struct batch_member member = batch->members[batch->from];
+    bool blames_key = result.outcome == REQUEST_FORBIDDEN && member.key != BATCHER_NO_KEY && member.is_ordered;
+    bool is_preview = batch_is_preview(batch);
     request->is_retry = false;
     if (batch->to - batch->from > 1) {
+        refusals_on_inconclusive(refusals, 0, request->number, now_ms(sink));
         batch_split_part(batch);
         return false;
     }
-    bool is_oldest = !batch->overtakes, is_serial = member.key == BATCHER_NO_KEY;
-    if (is_oldest && refusals_on_refused(refusals, member.key, member.position, request->number, now_ms(sink))) {
-        if (is_serial || !member.is_ordered) refusals_clear(refusals, member.key); /* The key names no recipient. */
+    if (is_preview) {
+        refusals_on_inconclusive(refusals, member.rank, request->number, now_ms(sink));
+    } else if (refusals_on_refused(refusals, batch_output(member), request->number, blames_key, now_ms(sink))) {
         on_rejected(sink, batch, reason);
         return true;
     }
     batcher_put_back(&sink->batcher, batch);
-    if (sink->phase == HTTP_UP && refusals_is_singled_out(refusals, member.position)) return false;
-    if (!try_other_output(sink, request, is_oldest && is_serial && refusals_is_persistent(refusals, member.key)))
-        on_failed(sink, request, (struct request_result){.outcome = REQUEST_FORBIDDEN, .has_response = true}, reason);
+    if (sink->phase == HTTP_UP && !is_preview && refusals_is_singled_out(refusals, member.rank)) return false;
+    if (!try_other_output(sink, request, result.outcome)) on_failed(sink, request, result, reason);
     return false;
 }
 
@@ -309,8 +338,9 @@ static void on_transfer_done(struct transfers *set, struct transfer *transfer, C
     switch (result.outcome) {
     case REQUEST_DELIVERED: on_delivered(sink, request); break;
     case REQUEST_REJECTED: on_rejected(sink, &request->batch, text_builder_cstr(&reason)); break;
+    case REQUEST_INVALID:
     case REQUEST_FORBIDDEN:
-        if (!on_forbidden(sink, request, text_builder_cstr(&reason))) return;
+        if (!on_ambiguous(sink, request, result, text_builder_cstr(&reason))) return;
         break;
     case REQUEST_FAILED:
     case REQUEST_THROTTLED:

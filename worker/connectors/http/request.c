@@ -17,13 +17,16 @@
 #define QUOTED_BYTES_MAX 256u /* The part of an error response that is reported. */
 #define RETRY_AFTER_S_MAX 3600
 #define IN_PROGRESS_MS 30000u /* How long a server may still be processing a request that timed out. */
-#define REJECT_STATUS_DEFAULT "400, 409, 413, 414, 415, 422"
+#define INVALID_STATUSES "400, 409, 413, 414, 415, 422"
 
 static struct outbox_item member_at(const struct sink_request *request, const struct request_context *context,
                                     uint32_t index)
 {
     struct outbox_item item;
-    outbox_get(context->connection->outbox, request->batch.members[index].position, &item);
+    if (batch_is_preview(&request->batch))
+        outbox_get(&request->batch.preview, 0, &item);
+    else
+        outbox_get(context->connection->outbox, request->batch.members[index].position, &item);
     return item;
 }
 
@@ -121,8 +124,8 @@ static void append_ids_header(struct sink_request *request, const struct request
 
 static struct output_id id_at(const struct sink_request *request, const struct request_context *context, uint32_t index)
 {
-    struct outbox_item item = member_at(request, context, index);
-    return item.output_id.count > 0 ? item.output_id : (struct output_id){context->series, item.position + 1};
+    struct output_id id = member_at(request, context, index).output_id;
+    return id.count > 0 ? id : (struct output_id){context->series, request->batch.members[index].position + 1};
 }
 
 /* Two requests have the same key only if they contain the same outputs. */
@@ -211,13 +214,18 @@ void sink_request_prepare(struct sink_request *request, struct request_context *
 
 /* ---- The response ---- */
 
-static bool is_rejection(const struct sink_request *request, const struct request_context *context, unsigned status)
+static bool may_be_invalid(const struct sink_request *request, const struct request_context *context, unsigned status)
 {
-    const char *statuses = connector_param(&context->settings.params, "reject_status", NULL);
-    /* A missing resource is the event's fault only if the event selected it. */
-    if (statuses == NULL && (status == 404 || status == 410))
+    /* A missing resource can be the event's fault only if the event selected it. */
+    if (status == 404 || status == 410)
         return member_at(request, context, request->batch.from).traits.has_computed_topic;
-    return http_statuses_include(text_of(statuses == NULL ? REJECT_STATUS_DEFAULT : statuses), status);
+    return http_statuses_include(TEXT(INVALID_STATUSES), status);
+}
+
+/* Every version of InfluxDB uses these words if the database works and refuses single points. */
+static bool is_partial_write(struct sink_request *request)
+{
+    return strstr(text_builder_cstr(&request->response), "partial write") != NULL;
 }
 
 static void describe_response(struct sink_request *request, const struct http_settings *settings, unsigned status,
@@ -232,7 +240,7 @@ static void describe_response(struct sink_request *request, const struct http_se
 }
 
 /* The status decides, even if the rest of the response was lost. */
-static enum request_outcome outcome_of(const struct sink_request *request, const struct request_context *context,
+static enum request_outcome outcome_of(struct sink_request *request, const struct request_context *context,
                                        unsigned status, bool has_retry_after)
 {
     if (status < 300) return REQUEST_DELIVERED;
@@ -240,11 +248,12 @@ static enum request_outcome outcome_of(const struct sink_request *request, const
     /* A server responds with 409 while it is processing another request with the same idempotency key. */
     if (status == 409 && request->is_retry && clock_monotonic_ms() < request->in_progress_until_ms)
         return REQUEST_THROTTLED;
-    if (is_rejection(request, context, status)) return REQUEST_REJECTED;
+    const char *rejected = connector_param(&context->settings.params, "reject_status", NULL);
+    if (rejected != NULL && http_statuses_include(text_of(rejected), status)) return REQUEST_REJECTED;
+    if (rejected == NULL && may_be_invalid(request, context, status))
+        return is_partial_write(request) ? REQUEST_REJECTED : REQUEST_INVALID;
     if (status == 408 || status == 425 || status == 429) return REQUEST_THROTTLED;
-    if (status == 403 && context->alerts_origin == NULL &&
-        connector_param(&context->settings.params, "reject_status", NULL) == NULL)
-        return REQUEST_FORBIDDEN;
+    if (status == 403 && context->alerts_origin == NULL && rejected == NULL) return REQUEST_FORBIDDEN;
     return status >= 500 ? REQUEST_FAILED : REQUEST_REFUSED;
 }
 

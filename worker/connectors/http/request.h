@@ -29,6 +29,7 @@ enum request_outcome {
     REQUEST_FAILED, /* The network or the server failed. */
     REQUEST_THROTTLED, /* The server is too slow or has requested a pause. */
     REQUEST_REFUSED, /* The URL or the credentials are wrong. */
+    REQUEST_INVALID, /* Either one of the outputs is malformed, or the server refuses all of them. */
     REQUEST_FORBIDDEN, /* Either the credentials are wrong, or the server refuses one of the outputs. */
 };
 struct request_result {
