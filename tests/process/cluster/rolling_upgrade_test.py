@@ -64,6 +64,8 @@ def test_the_machines_of_a_site_are_upgraded_one_at_a_time_and_shut_down_togethe
         grown.start_first()
         results, source = Results(broker.port, qos=2), Source(broker.port, ["in/0"]).start(RATE // 10)
         grown.add_machines()
+        # The leader can promote a member before that member has registered its version.
+        wait_until(lambda: None not in versions(), what="the version of each member")
         (version,) = versions()
         grown.binary, upgraded = next_release(tmp_path, version)
         for number in 1, 2, 3:
