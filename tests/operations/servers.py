@@ -168,12 +168,12 @@ class PostgresServer(contextlib.ExitStack):
 
 
 class WebServer(contextlib.ExitStack):
-    """During an outage, the webhook closes each connection without a response."""
+    """During an outage, the webhook closes each connection. In every second one, it responds with 400 instead."""
 
     def __init__(self, _folder):
         super().__init__()
         self.is_up, self.is_slow, self.webhook = True, False, self.enter_context(Webhook(self._respond))
-        self.token = LOGIN["password"]
+        self.token, self.outages, self.refuses_until = LOGIN["password"], 0, 0
         params = {"url": self.webhook.url, "token": self.token}
         self.connectors = {"web": ("http", {**params, "parallel": 8}), "bulk": ("http", {**params, "batch": 100})}
 
@@ -181,6 +181,10 @@ class WebServer(contextlib.ExitStack):
         self.token = password
 
     def _respond(self, request):
+        # The 400s end only in a pause. A recovery during a preview would reorder results, which the oracle forbids.
+        if self.outages % 2 and (not self.is_up or time.monotonic() < self.refuses_until):
+            self.refuses_until = time.monotonic() + 0.1
+            return 400
         if not self.is_up:
             raise ConnectionAbortedError
         if request.headers["Authorization"] != f"Bearer {self.token}":
@@ -193,6 +197,7 @@ class WebServer(contextlib.ExitStack):
         self.is_up = True
 
     def stop(self):
+        self.outages += 1
         self.is_up = False
 
     def poll(self):

@@ -341,12 +341,12 @@ def test_expired_token_discards_nothing_and_its_file_is_read_again(scene, secret
 def test_basic_credentials_in_a_response_are_masked(scene):
     start(scene, respond=lambda request: (400, {}, request.headers["authorization"]), username="ann", password="12345")
     scene.publish({})
-    assert scene.wait_letters(1)[0]["cause"].endswith("Basic ************")
+    assert scene.wait_error("400").endswith("Basic ************")
 
 
 def test_conflict_with_a_timed_out_attempt_is_retried(scene):
     statuses = iter([504, 409, 200, 409])
-    server = start(scene, respond=lambda request: next(statuses))
+    server = start(scene, respond=lambda request: next(statuses), reject_status="409")
     scene.publish(numbered(2))
     assert json.loads(base64.b64decode(scene.wait_letters(1)[0]["payload"])) == {"seq": 1}
     assert server.events() == numbered(1)

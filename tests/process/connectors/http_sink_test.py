@@ -112,12 +112,12 @@ def test_every_output_is_one_request_in_order_over_one_connection():
 
 
 def test_rejected_event_is_dropped_and_counted():
-    server = Server(respond=lambda seq, number: 422 if number == 3 else 200)
+    server = Server(respond=lambda seq, number: 422 if number == 3 or (seq, 422) in server.bodies else 200)
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, server)
         source = Source(cluster.broker.port, ["in/0"]).publish(40)
-        wait_until(lambda: len(server.bodies) == 20, 20, "20 requests")
-        assert len(server.accepted()) == 19 and [s for s, _ in server.bodies] == hot(source)
+        wait_until(lambda: len(server.accepted()) == 19, 30, "the other events")
+        assert server.accepted() == hot(source)[:3] + hot(source)[4:]
         wait_until(
             lambda: metrics(cluster.workers[0])["perun_pipeline_errors_total/publish"] == 1,
             5,

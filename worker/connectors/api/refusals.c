@@ -10,7 +10,7 @@
 /* For this long after a dead letter, one strike suffices and previews start at once. Otherwise, regular malformed
  * outputs would each block their key for seconds, and the queue would grow without end. */
 #define SELECTIVE_MS 60000u
-/* A single acceptance during an outage must not discard a whole backlog. */
+/* A single acceptance during an outage must not discard a backlog. A preview that has skipped outputs discards none. */
 #define UNCONFIRMED_DEAD_LETTERS_MAX 16u
 #define OUTAGE_REFUSALS 16u
 #define OUTAGE_MS 1000u
@@ -146,7 +146,9 @@ uint64_t refusals_choose_preview(struct refusals *all, struct refusals_choices c
 void refusals_on_preview_accepted(struct refusals *all, struct refusals_preview preview, uint64_t request,
                                   bool is_after_edit)
 {
+    bool has_skipped = preview.output.rank > all->streak.scanned_rank;
     add_witness(all, preview.output, request);
+    if (has_skipped) all->witness.dead_letters = UNCONFIRMED_DEAD_LETTERS_MAX;
     all->witness.covered_rank = all->witness.rank;
     all->witness.is_confirmed |= is_after_edit;
     all->previews[all->previews_count++ % REFUSALS_PREVIEWS_MAX] = preview;
