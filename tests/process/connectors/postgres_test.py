@@ -9,6 +9,7 @@ import subprocess
 import threading
 import time
 
+import psycopg2
 import pytest
 
 from tests.drills.scenarios.m01_state_survives import RELAXED_PINGS
@@ -199,6 +200,28 @@ def test_each_bad_row_becomes_one_row_of_the_dead_letter_table(scene, db):
     for (reason, cause, payload), (row, expected) in zip(letters, bad, strict=True):
         assert (reason, json.loads(base64.b64decode(payload))) == ("output_refused", row) and expected in cause
     scene.check(len(bad))
+
+
+@pytest.mark.parametrize("encoding", ["SQL_ASCII", "LATIN1", "UTF8"])
+def test_escaped_text_is_stored_and_read_back_in_each_encoding(scene, db, encoding):
+    name, text = encoding.lower(), '\x80°C \\u00b0 \\é "\n' + ("" if encoding == "LATIN1" else "€\ud7ff😀")
+    db.admin(f"CREATE DATABASE {name} OWNER perun ENCODING '{encoding}' TEMPLATE template0")
+    other = psycopg2.connect(host=db.folder, port=db.port, user="postgres", dbname=name, client_encoding="UTF8")
+    other.autocommit = True
+    scene.callback(other.close)
+    cursor = other.cursor()
+    cursor.execute('SET ROLE perun; CREATE TABLE t (seq int, "größe" text, j json, b jsonb, a text[])')
+    scene.connect(database=name)
+    scene.put('.to(db, table: "t")')
+    row = {"seq": 1, "größe": text, "j": {text: [text]}, "b": [{text: text}], "a": [text]}
+    scene.publish([row])
+    rows = wait_until(lambda: cursor.execute("SELECT * FROM t") or cursor.fetchall(), 30, "the row")
+    assert rows == [tuple(row.values())]
+    scene.put(
+        '.lookup(T, seq).emit(row: T).to(letters)\nstream T = Row.from(db, query: "SELECT * FROM t", refresh: 1s)'
+    )
+    scene.send([1])
+    assert scene.wait_letters(1)[0]["row"] == row
 
 
 def test_bad_rows_share_the_transaction_of_their_batch(scene, db):

@@ -21,7 +21,7 @@ static void describe_row(struct pg_inserts *inserts, const struct pg_table *tabl
     for (const struct pg_column *column = table->columns; column < table->columns + table->columns_count; column++) {
         text_append_char(&inserts->columns, column->value.kind == SCAN_MISSING ? '0' : '1');
         if (!column->is_key) continue;
-        text_append(&inserts->key, column->value.text);
+        pg_append_json(&inserts->key, column->value.text);
         text_append_char(&inserts->key, '\n');
     }
 }

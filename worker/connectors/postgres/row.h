@@ -19,5 +19,7 @@ const char *pg_row_bind(struct pg_table *table, struct pg_binder *binder, struct
                         struct text id);
 /* Returns a timestamp column whose value appears to be in seconds instead of milliseconds, or NULL. */
 const struct pg_column *pg_row_find_seconds(const struct pg_table *table);
+/* Appends JSON with UTF-8 in place of its escapes above 127, which a database with the encoding SQL_ASCII refuses. */
+void pg_append_json(struct text_builder *out, struct text json);
 /* Appends the values as one object for the statement of pg_table_append_insert. */
 void pg_row_append(struct text_builder *out, const struct pg_table *table);
