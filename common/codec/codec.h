@@ -23,7 +23,8 @@ struct codec_input { /* Borrowed until the output has been consumed. */
     uint64_t state_bytes_max; /* A stateful codec does not grow beyond this size. */
     bool may_reply; /* The caller publishes the reply in the output. */
     bool has_all_messages; /* A filter without a reply_problem matches, so no message of the sender is left out. */
-    bool is_legacy; /* A plain string keeps its line end, as in 0.6.0. */
+    bool is_legacy; /* Selects the results of 0.6.0. For example, a plain string keeps its line end. */
+    bool is_repeat; /* The state already includes this message, which was suspended. */
 };
 
 /* Removes every LF and CR at the end of a text payload. */
@@ -55,6 +56,7 @@ struct codec_event { /* An output to encode. Borrowed during the call. */
     struct text key_field; /* The field of `json` that holds the whole key, or empty. */
     struct text source; /* With copies_points, the unchanged point from which `json` was decoded. Otherwise empty. */
     int64_t time_ns;
+    bool is_legacy; /* Selects the results of 0.6.0. */
     /* May be NULL. Adjusts the time of a valid point, given a hash of its series. Returns false if no time is free.
      * With has_window_time, only a point whose tags do not identify its key needs it. */
     bool (*make_unique)(void *self, uint64_t series, int64_t *time_ns);
@@ -79,8 +81,8 @@ struct codec_ops {
      * unusable. `open` and `close` are NULL if the codec needs no instance. */
     int (*open)(void **self, const struct codec_format *format, struct text_builder *why);
     void (*close)(void *self);
-    /* Adds events and rejections to the empty `out`. Decoding a message twice in a row must give the same items,
-     * because the engine decodes a suspended message again. */
+    /* Adds events and rejections to the empty `out`. Decoding the message again with `is_repeat` must give the same
+     * items, because the engine decodes a suspended message again. */
     void (*decode)(void *self, const struct codec_input *in, struct codec_output *out);
     /* Appends the payload to `out`, or returns false and appends the cause to `why`. NULL for an input-only format. */
     bool (*encode)(const struct codec_event *event, struct text_builder *out, struct text_builder *why);

@@ -9,11 +9,15 @@
 #include "common/json/scan.h"
 
 #define FLATTENED_ELEMENTS_MAX 64u /* A longer array is a series of samples, which should not become fields. */
+#define FIELD_SUFFIX "_field" /* Renames a field that has the name of a tag, because InfluxDB 3 refuses such a pair. \
+                               */
+#define SEARCHED_SERIES_BYTES_MAX 1024u /* Limits the work for each field of a relayed point. */
 
-struct key_tags { /* The components of the key that were written as tags. */
+struct key_tags { /* The components of the key. */
     struct key_tag {
         struct text name;
         struct scan_value value;
+        bool is_written;
     } items[LIMIT_VPL_ITEMS_MAX];
     uint32_t count;
 };
@@ -115,7 +119,7 @@ static bool can_be_tag(const struct writer *w, struct text name, const struct sc
     return value->kind != SCAN_NULL && !text_is(name, "time") && is_writable(name) && is_writable(plain_text(w, value));
 }
 
-/* Returns false if a component is left out because it is null, empty or unwritable. It then remains a field. */
+/* Returns false if a component is left out because it is null, empty or unwritable. */
 static bool put_key_tags(const struct writer *w, uint64_t *series)
 {
     size_t hashed = w->out->length;
@@ -125,8 +129,8 @@ static bool put_key_tags(const struct writer *w, uint64_t *series)
     for (struct scan_cursor cursor = scan_cursor_of(w->event->key); scan_next_member(&cursor, &name, &value);) {
         bool is_tag = can_be_tag(w, name.text, &value) && put_key(w, ',', name.text) &&
                       put_name(w, plain_text(w, &value), INFLUX_NAME_SPECIALS);
-        if (is_tag && w->key_tags->count < ARRAY_COUNT(w->key_tags->items))
-            w->key_tags->items[w->key_tags->count++] = (struct key_tag){name.text, value};
+        if (w->key_tags->count < ARRAY_COUNT(w->key_tags->items))
+            w->key_tags->items[w->key_tags->count++] = (struct key_tag){name.text, value, is_tag};
         has_all &= is_tag;
         *series += hash_written(w->out, &hashed);
     }
@@ -141,11 +145,17 @@ static bool is_same_value(struct scan_value a, struct scan_value b)
     return a.kind == SCAN_NUMBER && text_parse_f64(a.text, &x) == 0 && text_parse_f64(b.text, &y) == 0 && x == y;
 }
 
-static bool repeats_key_tag(const struct writer *w, struct text name, const struct scan_value *value)
+static const struct key_tag *find_key_tag(const struct writer *w, struct text name)
 {
     for (const struct key_tag *tag = w->key_tags->items; tag < w->key_tags->items + w->key_tags->count; tag++)
-        if (text_equal(tag->name, name)) return is_same_value(tag->value, *value);
-    return false;
+        if (text_equal(tag->name, name)) return tag;
+    return NULL;
+}
+
+static bool repeats_key_tag(const struct writer *w, struct text name, const struct scan_value *value)
+{
+    const struct key_tag *tag = find_key_tag(w, name);
+    return tag != NULL && tag->is_written && is_same_value(tag->value, *value);
 }
 
 /* ---- Fields ---- */
@@ -170,9 +180,19 @@ static void put_i64(const struct writer *w, int64_t value)
 
 static bool put_integer(const struct writer *w, const struct scan_value *value)
 {
-    if (value->kind != SCAN_NUMBER) return false;
-    struct number number = number_parse(value->text);
-    bool is_whole = number.kind == NUMBER_FLOAT && fabs(number.f) < 0x1p63 && number.f == trunc(number.f);
+    struct text text = plain_text(w, value), digits, fraction;
+    bool is_quoted = value->kind != SCAN_NUMBER;
+    if (is_quoted &&
+        (w->event->is_legacy || text.length == 0 || number_length(text.data, text.data + text.length) != text.length))
+        return false;
+    /* A device quotes a number to keep all of its digits, so a float must not round it. */
+    if (is_quoted && text_cut(text, '.', &digits, &fraction)) {
+        while (text_consume(&fraction, '0')) continue;
+        if (fraction.length == 0) text = digits;
+    }
+    struct number number = number_parse(text);
+    double limit = is_quoted ? 0x1p53 : 0x1p63;
+    bool is_whole = number.kind == NUMBER_FLOAT && fabs(number.f) < limit && number.f == trunc(number.f);
     if (number.kind != NUMBER_INT && !is_whole) return false;
     put_i64(w, is_whole ? (int64_t)number.f : number.i);
     text_append_char(w->out, 'i');
@@ -245,9 +265,12 @@ static bool put_field(struct writer *w, const struct scan_value *value, bool is_
     }
     if (!is_selected) return true;
     if (w->out->length > LIMIT_PAYLOAD_BYTES_MAX) return fail_point(w, "is too large");
-    if (!put_key(w, w->separator, name)) return false;
+    size_t length = name.length;
+    while (!w->event->is_legacy && find_key_tag(w, text_builder_view(w->path)) != NULL)
+        text_append_cstr(w->path, FIELD_SUFFIX);
+    if (!put_key(w, w->separator, text_builder_view(w->path))) return false;
     w->separator = ',';
-    return put_value(w, name, value);
+    return put_value(w, text_slice(w->path->data, length), value);
 }
 
 static bool put_members(struct writer *w, const struct scan_value *container, bool is_selected)
@@ -292,10 +315,44 @@ static bool put_time(const struct writer *w, uint64_t series, bool may_collide)
     return true;
 }
 
+/* Copies *rest up to the first unescaped character of `ends`, and returns that part. */
+static struct text copy_until(const struct writer *w, struct text *rest, const char *ends, const char *specials)
+{
+    struct text part = text_slice(rest->data, 0);
+    for (; part.length < rest->length && !influx_is_special(part.data[part.length], ends); part.length++)
+        part.length += part.data[part.length] == '\\' && part.length + 1 < rest->length &&
+                       influx_is_special(part.data[part.length + 1], specials);
+    *rest = text_slice(rest->data + part.length, rest->length - part.length);
+    text_append(w->out, part);
+    return part;
+}
+
+/* True if the measurement and tags in `series` include the tag `name`. Both are escaped. */
+static bool has_tag(struct text series, struct text name)
+{
+    for (size_t i = 1; i + name.length + 1 < series.length && i < SEARCHED_SERIES_BYTES_MAX; i++)
+        if (series.data[i] == ',' && series.data[i - 1] != '\\' && series.data[i + 1 + name.length] == '=' &&
+            memcmp(series.data + i + 1, name.data, name.length) == 0)
+            return true;
+    return false;
+}
+
 /* Only the measurement identifies the series here, because the same tags can be written in any order. */
 static bool put_source(const struct writer *w)
 {
-    text_append(w->out, text_trim(w->event->source));
+    struct text rest = text_trim(w->event->source), series = copy_until(w, &rest, " ", INFLUX_NAME_SPECIALS);
+    while (rest.length > 0) {
+        for (; rest.length > 0 && influx_is_special(rest.data[0], ", ");
+             rest = text_slice(rest.data + 1, rest.length - 1))
+            text_append_char(w->out, rest.data[0]);
+        struct text name = copy_until(w, &rest, "=", INFLUX_NAME_SPECIALS);
+        if (!w->event->is_legacy && has_tag(series, name)) text_append_cstr(w->out, FIELD_SUFFIX);
+        (void)copy_until(w, &rest, ",\"", "");
+        if (!text_consume(&rest, '"')) continue;
+        text_append_char(w->out, '"');
+        (void)copy_until(w, &rest, "\"", INFLUX_STRING_SPECIALS);
+        (void)copy_until(w, &rest, ",", "");
+    }
     return scan_member(w->event->json, TEXT("_time")).kind == SCAN_NUMBER ||
            put_time(w, text_hash(BYTES_HASH_SEED, w->event->measurement), true);
 }
