@@ -97,7 +97,7 @@ static void publish_reply(struct pipeline *p, const struct source *source)
                                                    .time_ms = (int64_t)p->counters.last_event_ms});
 }
 
-void formats_decode(struct pipeline *p, uint32_t index, struct text payload, bool may_publish)
+void formats_decode(struct pipeline *p, uint32_t index, struct text payload, bool may_publish, bool is_repeat)
 {
     struct format *format = &p->formats.items[index];
     const struct source *replying = replying_source(p, index);
@@ -112,7 +112,8 @@ void formats_decode(struct pipeline *p, uint32_t index, struct text payload, boo
                                          .state_bytes_max = p->budget.limit_bytes / BUDGET_SHARE,
                                          .may_reply = replying != NULL,
                                          .has_all_messages = has_all_messages(p, index),
-                                         .is_legacy = p->is_legacy},
+                                         .is_legacy = p->is_legacy,
+                                         .is_repeat = is_repeat},
                     out);
     p->formats.decoded = out;
     work_record(&p->vm.work, (payload.length + out->payload.length + out->json.length) / BYTES_PER_STEP);

@@ -15,8 +15,8 @@ struct format { /* Shared by the sources that decode a message in the same way. 
 void formats_open(struct pipeline *p);
 void formats_close(struct pipeline *p);
 /* Decodes the current message into p->formats.decoded. A reply of the codec is published only if `may_publish` is set.
- */
-void formats_decode(struct pipeline *p, uint32_t format, struct text payload, bool may_publish);
+ * `is_repeat` is set if the message was decoded before it was suspended. */
+void formats_decode(struct pipeline *p, uint32_t format, struct text payload, bool may_publish, bool is_repeat);
 
 bool formats_are_stateful(const struct pipeline *p);
 bool formats_have_state(const struct pipeline *p);

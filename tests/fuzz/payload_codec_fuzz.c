@@ -76,6 +76,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         if (state != NULL) copy_state(&primary, &restored);
         uint64_t hash = decode(&primary, in);
         INVARIANT(decode(&restored, in) == hash);
+        in.is_repeat = true;
         INVARIANT(decode(&restored, in) == hash);
         INVARIANT(state == NULL || setup.length > 0 || state->size_bytes(primary.codec) <= STATE_BYTES_MAX);
         free(copy);

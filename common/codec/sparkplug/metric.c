@@ -308,6 +308,13 @@ static bool resolve(struct spb_reader *r, const Spb__Metric *metric, uint64_t pa
     return true;
 }
 
+struct text spb_metric_name(struct spb_reader *r, const Spb__Metric *metric)
+{
+    struct resolved resolved;
+    (void)resolve(r, metric, BYTES_HASH_SEED, &resolved);
+    return text_slice((const char *)resolved.name.data, resolved.name.length);
+}
+
 static bool put_value(struct spb_reader *r, const Spb__Metric *metric, struct resolved *resolved, uint32_t depth);
 
 static bool put_template(struct spb_reader *r, ProtobufCBinaryData data, struct resolved *resolved, uint32_t depth)

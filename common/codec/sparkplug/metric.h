@@ -25,6 +25,8 @@ static inline struct bytes spb_bytes(ProtobufCBinaryData data)
 }
 /* Unpacks a message into the arena. Returns NULL and records the failure if it is malformed or too large. */
 void *spb_unpack(struct spb_reader *r, const ProtobufCMessageDescriptor *type, struct bytes data);
+/* Returns the metric's own name, or else the name that r->known has for its alias, or else an empty string. */
+struct text spb_metric_name(struct spb_reader *r, const Spb__Metric *metric);
 /* Appends the event fields that describe a metric, each after a comma. Returns false and records the failure if the
  * metric cannot be converted. */
 MUST_CHECK bool spb_put_metric(struct spb_reader *r, const Spb__Metric *metric);

@@ -6,6 +6,7 @@
 /* Estimates of the memory that a node and a birth need besides their content. */
 #define NODE_BYTES 768u
 #define BIRTH_BYTES 192u
+#define LAYOUT_WITH_WILLS UINT64_MAX /* Starts the saved data. The layout of 0.6.0 starts with a time instead. */
 
 /* ---- Births ---- */
 void spb_birth_free(struct spb_birth *birth)
@@ -168,12 +169,14 @@ static void put_block(struct bytes_buffer *out, const void *data, size_t length)
 
 void spb_registry_save(const struct spb_registry *registry, struct bytes_buffer *out)
 {
+    put_number(out, LAYOUT_WITH_WILLS);
     put_number(out, registry->newest_ms);
     put_number(out, registry->swept_ms);
     MAP_EACH (entry, &registry->nodes) {
         const struct spb_node *node = entry->value;
         put_block(out, entry->key, entry->key_length);
         bytes_buffer_append(out, &node->session, sizeof node->session);
+        bytes_buffer_append(out, &node->wills, sizeof node->wills);
         put_number(out, node->births.count);
         MAP_EACH (device, &node->births) {
             const struct spb_birth *birth = device->value;
@@ -211,14 +214,18 @@ static bool load_birth(struct spb_registry *registry, struct spb_node *node, str
 
 bool spb_registry_load(struct spb_registry *registry, struct bytes in)
 {
-    if (!take_number(&in, &registry->newest_ms) || !take_number(&in, &registry->swept_ms)) return false;
+    if (!take_number(&in, &registry->newest_ms)) return false;
+    bool has_wills = registry->newest_ms == LAYOUT_WITH_WILLS;
+    if ((has_wills && !take_number(&in, &registry->newest_ms)) || !take_number(&in, &registry->swept_ms)) return false;
     while (in.length > 0) {
         struct bytes name;
         uint64_t count;
         if (!take_block(&in, &name)) return false;
         struct spb_node *node =
             spb_registry_node(registry, text_slice((const char *)name.data, name.length), UINT64_MAX);
-        if (!bytes_take(&in, &node->session, sizeof node->session) || !take_number(&in, &count)) return false;
+        if (!bytes_take(&in, &node->session, sizeof node->session) ||
+            (has_wills && !bytes_take(&in, &node->wills, sizeof node->wills)) || !take_number(&in, &count))
+            return false;
         for (; count > 0; count--)
             if (!load_birth(registry, node, &in)) return false;
     }

@@ -41,8 +41,17 @@ struct spb_session { /* Saved as raw bytes, so it has no padding and every bit p
     uint8_t is_over_limit; /* A birth did not fit, so a rebirth would not help. */
     uint8_t since_birth; /* A set of enum spb_since_birth. */
 };
+struct spb_wills { /* Matches wills to the sessions of a node. Saved as raw bytes, like spb_session. */
+    uint64_t due_ms; /* The time by which the wills of earlier sessions should have arrived, or 0 if it is unknown. */
+    uint8_t earlier[9], earlier_count; /* The bdSeq values of the latest earlier sessions, newest first. */
+    uint8_t is_reborn; /* Two births had the current bdSeq. This is either a rebirth or a restart of the node. */
+    uint8_t is_dead, death_bd_seq; /* A death was reported, and the node has sent no birth or data since. */
+    uint8_t is_in_doubt; /* That death may belong to another session, so the aliases were kept. */
+    uint8_t was_ignored, was_revived; /* The outcome of the last message, for codec_input.is_repeat. */
+};
 struct spb_node {
     struct spb_session session;
+    struct spb_wills wills;
     struct map births; /* Maps device names to struct spb_birth. The node's own metrics have the empty name. */
 };
 

@@ -4,12 +4,14 @@
 #include <stdio.h>
 
 #include "common/base/mem.h"
+#include "common/codec/binary.h"
 #include "common/codec/sparkplug/metric.h"
 #include "common/json/scan.h"
 
 #define NAMESPACE "spBv1.0/"
 #define REBIRTH_INTERVAL_MS 10000u /* The minimum time between two requests to one node. */
 #define EVICTION_INTERVAL_MS 10000u
+#define WILL_DELAY_MS_MAX 3600000u /* A broker sends a will after at most 1.5 keepalive periods. */
 #define ARENA_BYTES_CACHED (1u << 20)
 #define NAME_BYTES_SHOWN 100u
 #define DATATYPE_BOOLEAN 11u
@@ -91,13 +93,13 @@ static void put_head(const struct message *m, struct text device)
     codec_put(m->out, TEXT(",\"timestamp\":"));
 }
 
-static void add_session_event(const struct message *m, struct text device, uint64_t time_ms)
+static void add_session_event(const struct message *m, enum verb verb, struct text device, uint64_t time_ms)
 {
     size_t offset = m->out->json.length;
     put_head(m, device);
     codec_put_u64(m->out, time_ms);
-    codec_put(m->out, m->verb == BIRTH ? TEXT(",\"kind\":\"birth\",\"online\":true}")
-                                       : TEXT(",\"kind\":\"death\",\"online\":false}"));
+    codec_put(m->out, verb == BIRTH ? TEXT(",\"kind\":\"birth\",\"online\":true}")
+                                    : TEXT(",\"kind\":\"death\",\"online\":false}"));
     codec_add_event(m->out, offset, (struct bytes){0});
 }
 
@@ -207,24 +209,53 @@ static struct spb_node *find_node(const struct message *m)
     return spb_registry_node(registry, node_key(m, &m->codec->node_key), m->in->state_bytes_max);
 }
 
-static bool find_bd_seq(const Spb__Payload *payload, uint64_t *out)
+static bool read_whole_number(const Spb__Metric *metric, uint64_t *out)
 {
-    for (size_t i = 0; i < payload->n_metrics; i++) {
-        const Spb__Metric *metric = payload->metrics[i];
-        bool is_wide = metric->value_case == SPB__METRIC__VALUE_INT64;
-        if (!text_is(text_slice((const char *)metric->name.data, metric->name.len), "bdSeq") ||
-            (!is_wide && metric->value_case != SPB__METRIC__VALUE_INT32))
+    double real = metric->value_case == SPB__METRIC__VALUE_FLOAT32   ? binary_float(metric->float32, 4)
+                  : metric->value_case == SPB__METRIC__VALUE_FLOAT64 ? binary_float(metric->float64, 8)
+                                                                     : -1;
+    if (metric->value_case == SPB__METRIC__VALUE_TEXT)
+        return text_parse_u64(text_slice((const char *)metric->text.data, metric->text.len), UINT64_MAX, out) == 0;
+    if (real >= 0 && real < 0x1p64) *out = (uint64_t)real;
+    return real >= 0 && real < 0x1p64;
+}
+
+/* A will has only this metric, so an alias that the current birth does not define is also taken for it. */
+static bool find_bd_seq(const struct message *m, uint64_t *out)
+{
+    struct spb_reader reader = {.known = m->verb == DEATH ? map_get(&m->node->births, m->device) : NULL};
+    for (size_t i = 0; m->payload != NULL && i < m->payload->n_metrics; i++) {
+        const Spb__Metric *metric = m->payload->metrics[i];
+        struct text name = spb_metric_name(&reader, metric);
+        bool is_bd_seq = name.length > 0 ? text_equal_ignore_case(name, TEXT("bdSeq")) : m->payload->n_metrics == 1;
+        if (m->in->is_legacy ? metric->name.len == 0 || !text_is(name, "bdSeq") : !is_bd_seq || metric->is_null)
             continue;
-        *out = is_wide ? metric->int64 : metric->int32;
-        return true;
+        bool is_wide = metric->value_case == SPB__METRIC__VALUE_INT64;
+        if (is_wide || metric->value_case == SPB__METRIC__VALUE_INT32) {
+            *out = is_wide ? metric->int64 : metric->int32;
+            return true;
+        }
+        if (!m->in->is_legacy && read_whole_number(metric, out)) return true;
     }
     return false;
+}
+
+/* Records the session that an NBIRTH has replaced, because its will may still arrive. */
+static void expect_will(const struct message *m, const struct spb_session *previous)
+{
+    struct spb_wills *wills = &m->node->wills;
+    wills->is_reborn = previous->has_bd_seq && (uint8_t)previous->bd_seq == (uint8_t)m->node->session.bd_seq;
+    if (!wills->is_reborn || wills->due_ms == 0) wills->due_ms = (uint64_t)m->in->now_ms + WILL_DELAY_MS_MAX;
+    if (wills->is_reborn || !previous->has_bd_seq) return;
+    memmove(wills->earlier + 1, wills->earlier, sizeof wills->earlier - 1);
+    wills->earlier[0] = (uint8_t)previous->bd_seq;
+    if (wills->earlier_count < sizeof wills->earlier) wills->earlier_count++;
 }
 
 /* A birth invalidates the earlier aliases, even if it cannot be read. A repeated NBIRTH keeps those of the devices. */
 static void begin_birth(const struct message *m)
 {
-    struct spb_session *session = &m->node->session;
+    struct spb_session *session = &m->node->session, previous = *session;
     spb_registry_remove_birth(&m->codec->registry, m->node, m->device);
     if (m->device.length == 0) {
         uint64_t hash = bytes_hash(BYTES_HASH_SEED, m->in->payload.data, m->in->payload.length);
@@ -232,7 +263,8 @@ static void begin_birth(const struct message *m)
             spb_registry_remove_births(&m->codec->registry, m->node);
         *session = (struct spb_session){
             .birth_hash = hash, .requested_ms = session->requested_ms, .has_requested = session->has_requested};
-        session->has_bd_seq = m->payload != NULL && find_bd_seq(m->payload, &session->bd_seq);
+        session->has_bd_seq = find_bd_seq(m, &session->bd_seq);
+        if (!m->in->is_repeat) expect_will(m, &previous);
     } else if (!session->is_online) {
         session->has_bd_seq = false;
         session->needs_rebirth = true;
@@ -244,7 +276,7 @@ static void read_birth(struct message *m)
 {
     struct spb_birth *birth = m->reader.defined = &m->codec->birth;
     birth->definitions.length = birth->names.length = 0;
-    add_session_event(m, m->device, message_time(m));
+    add_session_event(m, BIRTH, m->device, message_time(m));
     add_metrics(m);
     if (m->node != NULL &&
         spb_registry_add_birth(&m->codec->registry, m->node, m->device, birth, m->in->state_bytes_max))
@@ -263,30 +295,81 @@ static void read_data(struct message *m)
     add_metrics(m);
 }
 
-/* The will of the previous session can arrive after the next NBIRTH. Any other bdSeq ends the session, because it means
- * that a birth was missed. */
-static bool is_stale_death(const struct message *m)
+/* Adds an event for the node and for each device, except a device whose birth or death this message reports. */
+static void add_node_events(const struct message *m, enum verb verb, uint64_t time_ms)
 {
-    uint64_t bd_seq;
+    add_session_event(m, verb, TEXT(""), time_ms);
+    if (m->node == NULL) return;
+    MAP_EACH (entry, &m->node->births) {
+        struct text device = text_slice(entry->key, entry->key_length);
+        if (device.length > 0 && (m->verb == DATA || !text_equal(device, m->device)) && !codec_is_full(m->out))
+            add_session_event(m, verb, device, time_ms);
+    }
+}
+
+/* The specification ignores every NDEATH whose bdSeq differs from that of the NBIRTH. That would hide a true death
+ * after a missed birth, and every death of Tahu's Python library until 2022, whose births are ahead by one. */
+static bool is_old_will(const struct message *m, uint8_t bd_seq)
+{
     const struct spb_session *session = &m->node->session;
-    return session->is_online && session->has_bd_seq && find_bd_seq(m->payload, &bd_seq) &&
-           (int8_t)(session->bd_seq - bd_seq) > 0;
+    const struct spb_wills *wills = &m->node->wills;
+    int8_t ahead = (int8_t)(bd_seq - session->bd_seq);
+    if (!session->has_bd_seq || ahead == 0) return false;
+    if (m->in->is_legacy) return session->is_online && (int8_t)-ahead > 0;
+    const uint8_t *found = memchr(wills->earlier, bd_seq, sizeof wills->earlier);
+    bool is_earlier = found != NULL && found - wills->earlier < wills->earlier_count;
+    bool has_gap = session->since_birth & SPB_HAD_GAP, has_restarted = session->bd_seq <= 1;
+    if (wills->due_ms != 0 && (uint64_t)m->in->now_ms > wills->due_ms) return is_earlier && !has_gap && ahead != 1;
+    if (ahead == 1) return is_earlier && !has_gap;
+    return is_earlier || ahead == -1 || (!has_gap && (ahead < 0 || has_restarted));
 }
 
 static void read_node_death(const struct message *m)
 {
-    if (m->node != NULL && is_stale_death(m)) return;
-    add_session_event(m, m->device, will_time(m));
-    if (m->node == NULL) return;
-    MAP_EACH (entry, &m->node->births)
-        if (entry->key_length > 0 && !codec_is_full(m->out))
-            add_session_event(m, text_slice(entry->key, entry->key_length), will_time(m));
-    spb_registry_end_session(&m->codec->registry, m->node);
+    if (m->node == NULL) {
+        add_node_events(m, DEATH, will_time(m));
+        return;
+    }
+    struct spb_session *session = &m->node->session;
+    struct spb_wills *wills = &m->node->wills;
+    uint64_t bd_seq = session->bd_seq;
+    bool has_bd_seq = find_bd_seq(m, &bd_seq);
+    bool is_duplicate = wills->is_dead && !m->in->is_legacy && (!has_bd_seq || (uint8_t)bd_seq == wills->death_bd_seq);
+    if (!m->in->is_repeat || session->is_online)
+        wills->was_ignored =
+            is_duplicate || ((session->is_online || wills->is_dead) && is_old_will(m, (uint8_t)bd_seq));
+    if (wills->was_ignored) return;
+    add_node_events(m, DEATH, will_time(m));
+    if (m->in->is_repeat && wills->is_dead) return;
+    wills->is_in_doubt = session->is_online && session->has_bd_seq && !m->in->is_legacy &&
+                         (!has_bd_seq || (uint8_t)(bd_seq - session->bd_seq) != 0 || wills->is_reborn);
+    wills->is_dead = true;
+    wills->death_bd_seq = (uint8_t)bd_seq;
+    session->is_online = false;
+    if (!wills->is_in_doubt) spb_registry_end_session(&m->codec->registry, m->node);
+}
+
+/* A doubtful death is revoked if the node's next message continues the sequence numbers of the session. */
+static void review_death(const struct message *m)
+{
+    struct spb_session *session = &m->node->session;
+    struct spb_wills *wills = &m->node->wills;
+    if (!m->in->is_repeat)
+        wills->was_revived = wills->is_in_doubt && (m->verb != BIRTH || m->device.length > 0) && m->payload != NULL &&
+                             m->payload->has_seq && session->has_seq && (uint8_t)(m->payload->seq - session->seq) == 1;
+    if (wills->was_revived && m->payload != NULL) {
+        session->is_online = session->needs_rebirth = true;
+        add_node_events(m, BIRTH, message_time(m));
+    } else if (wills->is_in_doubt) {
+        spb_registry_end_session(&m->codec->registry, m->node);
+    }
+    wills->is_in_doubt = false;
+    if (m->verb != DEATH || wills->was_revived) wills->is_dead = false;
 }
 
 static void read_device_death(const struct message *m)
 {
-    add_session_event(m, m->device, message_time(m));
+    add_session_event(m, DEATH, m->device, message_time(m));
     if (m->node != NULL) spb_registry_remove_birth(&m->codec->registry, m->node, m->device);
 }
 
@@ -332,6 +415,7 @@ static void read_message(struct message *m)
     struct spb_registry *registry = &m->codec->registry;
     m->payload = spb_unpack(&m->reader, &spb__payload__descriptor, m->in->payload);
     m->node = find_node(m);
+    if (m->node != NULL && (m->verb != DEATH || m->device.length > 0)) review_death(m);
     if (m->node != NULL && m->verb == BIRTH) begin_birth(m);
     if (m->payload == NULL) {
         codec_reject(m->out, m->reader.status, "Sparkplug: %s", m->reader.problem);

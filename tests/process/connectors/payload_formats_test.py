@@ -412,6 +412,76 @@ def test_sparkplug_sessions(tmp_path):
     assert run.pick("host", "online", "timestamp", kind="state") == [("scada", True, 5), ("scada", False, NOW + 7)]
 
 
+def run_sessions(tmp_path, script, encode=lambda n: [{"name": "bdSeq", "datatype": INT64, "long": n}]):
+    """In the script, `b3` is a birth of the node and a device with bdSeq 3, `d3` is a will, `r` is a reading, `gap` is a
+    lost message and `hour` is a pause. Returns the node's births and deaths and the readings as + - and r."""
+    messages, seq = [], 0
+    for step in script.split():
+        seq += step in ("r", "gap")
+        if step == "hour":
+            messages += [sparkplug("NCMD/n")] * 3601
+        elif step == "r":
+            messages.append(data("DDATA/n/a", seq=seq))
+        elif step[0] == "b":
+            bd_seq, seq = {"name": "bdSeq", "alias": 9, "datatype": INT64, "long": int(step[1:])}, 1
+            messages += [sparkplug("NBIRTH/n", bd_seq, seq=0), birth("DBIRTH/n/a", "x", seq=1)]
+        elif step[0] == "d":
+            messages.append(sparkplug("NDEATH/n", *encode(int(step[1:]))))
+    events = Run(tmp_path, SPARKPLUG, messages).events
+    states = [e["online"] for e in events if "online" in e and e["device"] == "a"]
+    signs = [
+        "r" if e.get("value") == 5 else "-+"[e["online"]] if "online" in e and not e["device"] else "" for e in events
+    ]
+    assert not states or "".join("-+"[state] for state in states) == "".join(signs).replace("r", "")
+    return "".join(signs)
+
+
+@pytest.mark.parametrize(
+    ("script", "expected"),
+    [
+        ("b3 b0 d3 r d0", "++r-"),  # The node has restarted its bdSeq.
+        ("b1 b0 d1 r", "++r"),
+        ("b0 d7 r", "+r"),
+        ("b3 b0 gap r d3 r", "++rr"),
+        ("b254 b255 b0 b1 d255 d254 d0 d0 r d1", "++++r-"),
+        ("b3 b4 hour d3 r", "++r"),
+        ("b3 d3 d3 r", "+-"),  # A repeated will.
+        ("b3 d3 b0 d3 r", "+-+r"),
+        ("b3 b4 d4 d3", "++-"),
+        ("b0 d0 b0 d0", "+-+-"),
+        ("d3 d3 d4 r d4", "---"),  # The births were missed.
+        ("b3 d4 gap r", "+-"),
+        ("b3 d3 d4", "+--"),
+        ("b9 gap r d0", "+r-"),
+        ("b1 hour d0 b1 d0", "+-+-"),  # The births of this node are ahead by one.
+        ("b0 b0 d0 r r d0 d0", "++-+rr-"),  # Only the next reading shows that this was a restart.
+        ("b0 b0 d0 gap r r", "++-"),
+    ],
+)
+def test_sparkplug_counts_only_the_will_of_the_current_session(tmp_path, script, expected):
+    assert run_sessions(tmp_path, script) == expected
+
+
+@pytest.mark.parametrize(
+    "encode",
+    [
+        lambda n: [{"alias": 9, "long": n}],
+        lambda n: [{"alias": 8, "int": n}],
+        lambda n: [{"name": "other", "int": 0}, {"alias": 9, "int": n}],
+        lambda n: [{"name": "bdSeq", "datatype": INT8, "int": (n - 256) % 2**32 if n else 0}],
+        lambda n: [{"name": "BDSEQ", "real": n}],
+        lambda n: [{"name": "bdSeq", "single": n}],
+        lambda n: [{"name": "bdSeq", "text": str(n)}],
+    ],
+)
+def test_sparkplug_finds_the_session_of_a_will(tmp_path, encode):
+    assert run_sessions(tmp_path, "b200 b0 d200 r d0 d0", encode) == "++r-"
+
+
+def test_sparkplug_counts_a_will_without_a_session_once(tmp_path):
+    assert run_sessions(tmp_path, "b3 d0 d0", lambda n: []) == "+-"
+
+
 def test_sparkplug_requests_a_rebirth_at_a_limited_rate(tmp_path):
     unborn = [data("NDATA/n")] * 12
     in_order = [birth("NBIRTH/n", "x", seq=0), *(data("NDATA/n", seq=n % 256) for n in range(1, 260))]

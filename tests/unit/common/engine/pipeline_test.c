@@ -163,6 +163,8 @@ TEST(the_legacy_results_apply_only_while_they_are_selected)
         {", format: \"value\").where(value == \"ON\").emit(hit: 1)", "ON\r\n", "ON\r\n", "hit"},
         {", format: \"value\").where(hour(value, \"UTC\") >= 0).emit(hit: 1)", "2026-03-05 2026-03-05T10:00",
          "2026-03-05", "hit"},
+        {").to(Mq, topic: \"o\", format: \"influx\", integers: [a])", "{\"a\":\"1\"}", "{\"a\":\"1\"}", "a=1i"},
+        {").partition_by(a).to(Mq, topic: \"o\", format: \"influx\")", "{\"a\":1}", "{\"a\":1}", "a_field"},
     };
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         struct rig rig;
@@ -174,6 +176,25 @@ TEST(the_legacy_results_apply_only_while_they_are_selected)
         CHECK_INT(count_outputs(&rig, cases[i].legacy, cases[i].wanted), 0);
         pipeline_set_legacy(rig.pipeline, false);
         CHECK_INT(count_outputs(&rig, cases[i].current, cases[i].wanted), 1);
+        rig_close(&rig);
+    }
+}
+
+TEST(the_legacy_results_include_old_and_repeated_sparkplug_wills)
+{
+    for (int is_legacy = 0; is_legacy < 2; is_legacy++) {
+        struct rig rig;
+        size_t deaths = 0;
+        CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
+                             "stream S = E.from(Mq, topic: \"spBv1.0/#\", format: \"sparkplug\").emit(kind)"));
+        pipeline_set_legacy(rig.pipeline, is_legacy);
+#define BD_SEQ "\022\011\012\005bdSeq\130"
+        (void)send_input(&rig, 0, "spBv1.0/g/NBIRTH/n", BD_SEQ "\3");
+        (void)send_input(&rig, 0, "spBv1.0/g/NBIRTH/n", BD_SEQ "\1");
+        for (int i = 0; i < 3; i++)
+            deaths +=
+                strstr(send_input(&rig, 0, "spBv1.0/g/NDEATH/n", i == 0 ? BD_SEQ "\3" : BD_SEQ "\1"), "death") != NULL;
+        CHECK_INT(deaths, is_legacy ? 3 : 1);
         rig_close(&rig);
     }
 }
