@@ -1,5 +1,6 @@
 /* Encodes an event as one line. Every line has a timestamp, so a server stores a repeated line only once. This makes it
  * safe to resend a batch after a partial write. */
+#include <ctype.h>
 #include <math.h>
 
 #include "common/base/limits.h"
@@ -9,8 +10,8 @@
 #include "common/json/scan.h"
 
 #define FLATTENED_ELEMENTS_MAX 64u /* A longer array is a series of samples, which should not become fields. */
-#define FIELD_SUFFIX "_field" /* Renames a field that has the name of a tag, because InfluxDB 3 refuses such a pair. \
-                               */
+/* Renames a field that has the name of a tag, because InfluxDB 3 refuses such a pair. */
+#define FIELD_SUFFIX "_field"
 #define SEARCHED_SERIES_BYTES_MAX 1024u /* Limits the work for each field of a relayed point. */
 
 struct key_tags { /* The components of the key. */
@@ -104,9 +105,23 @@ static uint64_t hash_written(const struct text_builder *out, size_t *from)
     return begin == out->length ? 0 : bytes_hash(BYTES_HASH_SEED, out->data + begin, out->length - begin);
 }
 
+/* Finds a value by its name in the point, such as `meter.id`. */
+static struct scan_value find_flattened(struct text map, struct text name)
+{
+    struct scan_value value = scan_member(map, name);
+    for (size_t i = 0; i < name.length && value.kind == SCAN_MISSING; i++) {
+        if (name.data[i] != '.') continue;
+        struct scan_value parent = scan_member(map, text_slice(name.data, i));
+        if (parent.kind == SCAN_OBJECT)
+            value = find_flattened(parent.text, text_slice(name.data + i + 1, name.length - i - 1));
+    }
+    return value;
+}
+
 static bool put_tag(const struct writer *w, struct text name)
 {
-    struct scan_value value = scan_member(w->event->json, name);
+    struct scan_value value =
+        w->event->is_legacy ? scan_member(w->event->json, name) : find_flattened(w->event->json, name);
     if (value.kind == SCAN_MISSING || value.kind == SCAN_NULL || (value.kind == SCAN_STRING && value.text.length == 0))
         return true;
     if (value.kind == SCAN_ARRAY || value.kind == SCAN_OBJECT) return fail(w, "the tag", name, "is an array or a map");
@@ -182,6 +197,8 @@ static bool put_integer(const struct writer *w, const struct scan_value *value)
 {
     struct text text = plain_text(w, value), digits, fraction;
     bool is_quoted = value->kind != SCAN_NUMBER;
+    /* A meter pads its count with zeros. */
+    while (text.length > 1 && text.data[0] == '0' && isdigit((uint8_t)text.data[1])) (void)text_consume(&text, '0');
     if (is_quoted &&
         (w->event->is_legacy || text.length == 0 || number_length(text.data, text.data + text.length) != text.length))
         return false;
