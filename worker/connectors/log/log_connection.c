@@ -40,6 +40,7 @@ struct log {
     enum { PING_NONE, PING_REQUESTED, PING_SENT } ping;
     bool is_tick_due; /* The reader's next job commits and checks. */
     bool has_claimed; /* A commit has this epoch, and no takeover was detected since. */
+    bool was_refused; /* The latest job of a started reader ended with CONNECTION_REFUSED. */
     uint64_t reader_lag;
 };
 
@@ -279,6 +280,7 @@ static void on_read(void *self, const char *error)
     const struct connection_options *owner = &log->queue.base.options;
     report_removals(&log->queue.base, log->reader->seek.partitions);
     report_repeats(&log->queue.base, log->reader->seek.partitions);
+    if (log->reader->is_started) log->was_refused = error != NULL && log->reader->job.client.end == CONNECTION_REFUSED;
     if (error != NULL) {
         fail(log, log->reader->job.client.end, error);
     } else if (log->phase == PHASE_CONNECTING) {
@@ -361,6 +363,7 @@ static void subscribe(struct connection *connection, const struct connection_fil
     pass_saved_positions(log);
     mem_replace(&request->session.readers, owner->readers);
     log->reader->should_wait = owner->awaits_predecessors;
+    log->reader->was_refused = log->was_refused;
     log->reader->is_owner = !log->has_claimed;
     log->source = SOURCE_SEEKING;
     job_thread_run(&log->reader->job.thread);

@@ -333,8 +333,9 @@ static bool start(struct log_reader *reader)
         p->committed_identity = p->identity;
     }
     reader->counted_ms = clock_monotonic_ms();
-    reader->is_started =
-        client->driver->start(client, partitions) && (reader->request.purpose != LOG_CONSUME || commit(reader));
+    reader->is_started = client->driver->start(client, partitions) &&
+                         (!reader->was_refused || client->driver->fetch(client, partitions, LOG_CHECK_MS)) &&
+                         (reader->request.purpose != LOG_CONSUME || commit(reader));
     return reader->is_started;
 }
 

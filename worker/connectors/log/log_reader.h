@@ -27,6 +27,9 @@ struct log_reader {
     bool should_check; /* Query the end of each partition even if no check is due. */
     bool is_owner; /* The coordinators have just assigned or confirmed this epoch, so the seek ignores a higher one. */
     bool should_wait; /* A seek that depends on predecessors must not start reading. */
+    /* The server refused the previous reader. The start then includes a fetch, so that a lasting refusal is a failed
+     * attempt, which keeps its error and extends the backoff. */
+    bool was_refused;
     bool should_commit; /* The owner has changed `committed` in seek.partitions. */
     /* Results. */
     bool is_started; /* Stays false while a position is lost, unless on_data_loss allows that. */

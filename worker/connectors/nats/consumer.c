@@ -8,6 +8,7 @@
 #define EXPIRES_MS 2000u
 #define OVERDUE_MS 3000u
 #define INACTIVE_MS 10000u
+#define REQUESTS_MAX 4u /* Per renewal. Each request can add its max_bytes to the queue of replies. */
 #define NS_PER_MS UINT64_C(1000000)
 #define NAME_PREFIX "perun-" /* The partition's index and a random suffix follow. */
 
@@ -36,6 +37,8 @@ bool consumer_create(struct jetstream *js, struct consumer *consumer, uint64_t s
     if (!jetstream_request(js, 0, "%s.CONSUMER.CREATE.%s.%s", js->api.data, consumer->stream, consumer->name))
         return false;
     consumer->pending = json_u64_or(js->response, "num_pending", 0);
+    uint64_t batch = json_u64_or(json_get(js->response, "config"), "max_batch", 0); /* From max_request_batch. */
+    consumer->batch_max = batch > 0 && batch < CONSUMER_RECORDS ? (uint32_t)batch : CONSUMER_RECORDS;
     return true;
 }
 
@@ -88,16 +91,23 @@ bool consumer_request(struct jetstream *js, struct consumer *consumer, uint32_t 
         consumer->renewed_ms = now_ms;
         consumer->renewals++;
     }
+    if (records > REQUESTS_MAX * consumer->batch_max) records = REQUESTS_MAX * consumer->batch_max;
     if (consumer->outstanding > records / 2) return true;
-    OWNED(text_builder) subject = {0}, reply = {0}, body = {0};
+    OWNED(text_builder) subject = {0}, reply = {0};
     text_append_format(&subject, "%s.CONSUMER.MSG.NEXT.%s.%s", js->api.data, consumer->stream, consumer->name);
     text_append_format(&reply, "%s.%s.%" PRIu64, js->inbox, consumer->name, consumer->renewals);
-    text_append_format(&body, "{\"batch\":%u,\"max_bytes\":%" PRId64 ",\"expires\":%" PRIu64 "}",
-                       records - consumer->outstanding,
-                       libnats.natsConnection_GetMaxPayload(js->connection) + CONSUMER_BYTES, EXPIRES_MS * NS_PER_MS);
-    consumer->outstanding = records;
-    return jetstream_check(
-        js, libnats.natsConnection_PublishRequestString(js->connection, subject.data, reply.data, body.data));
+    natsStatus status = NATS_OK;
+    while (status == NATS_OK && consumer->outstanding < records) {
+        OWNED(text_builder) body = {0};
+        uint32_t batch = records - consumer->outstanding;
+        if (batch > consumer->batch_max) batch = consumer->batch_max;
+        text_append_format(&body, "{\"batch\":%u,\"max_bytes\":%" PRId64 ",\"expires\":%" PRIu64 "}", batch,
+                           libnats.natsConnection_GetMaxPayload(js->connection) + CONSUMER_BYTES,
+                           EXPIRES_MS * NS_PER_MS);
+        consumer->outstanding += batch;
+        status = libnats.natsConnection_PublishRequestString(js->connection, subject.data, reply.data, body.data);
+    }
+    return jetstream_check(js, status);
 }
 
 /* ---- Replies ---- */
@@ -129,6 +139,23 @@ struct consumer_reply consumer_parse_reply(natsMsg *message)
     reply.time_ms = (int64_t)(take_number(&rest, '.') / NS_PER_MS);
     reply.pending = take_number(&rest, '.');
     return reply;
+}
+
+/* The statuses 404 and 408, and the listed ones, end a request that the server had accepted. */
+bool consumer_check_reply(const struct jetstream *js, const struct consumer_reply *reply)
+{
+    static const char *const ends[] = {"Message Size Exceeds MaxBytes", "Batch Completed", "Consumer Deleted",
+                                       "Leadership Change", "Server Shutdown"};
+    const char *status = "", *description = "";
+    if (reply->sequence != 0) return true;
+    (void)libnats.natsMsgHeader_Get(reply->message, "Status", &status);
+    (void)libnats.natsMsgHeader_Get(reply->message, "Description", &description);
+    if (status[0] < '4' || strcmp(status, "404") == 0 || strcmp(status, "408") == 0) return true;
+    for (size_t i = 0; i < ARRAY_COUNT(ends); i++)
+        if (strcasecmp(description, ends[i]) == 0) return true;
+    return log_fail(js->client, CONNECTION_REFUSED,
+                    "NATS refused a pull request: %s %s; check the JetStream limits of the server and the consumer",
+                    status, description);
 }
 
 /* Other statuses leave the consumer to become overdue. */

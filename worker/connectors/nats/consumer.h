@@ -13,6 +13,7 @@ struct consumer {
     char name[48]; /* Empty if the consumer does not exist or must be replaced. */
     uint64_t received; /* The consumer sequence of the latest record. */
     uint64_t pending; /* The number of undelivered records, as last reported by the server. */
+    uint32_t batch_max; /* The records per request that the server allows, at most CONSUMER_RECORDS. */
     uint64_t renewals; /* Identifies the latest full request. */
     uint32_t outstanding; /* A lower bound for the records that the open requests may still deliver. */
     uint64_t renewed_ms, heard_ms;
@@ -39,6 +40,8 @@ bool consumer_has_request(const struct consumer *consumer, uint64_t now_ms);
 bool consumer_is_overdue(const struct consumer *consumer, uint64_t now_ms);
 
 struct consumer_reply consumer_parse_reply(natsMsg *message);
+/* Fails if the reply is a status that refuses a pull request. */
+bool consumer_check_reply(const struct jetstream *js, const struct consumer_reply *reply);
 /* Returns true if the reply is the consumer's next record. A consumer that has missed a record is dropped. */
 bool consumer_accept(struct consumer *consumer, const struct consumer_reply *reply, uint64_t now_ms);
 

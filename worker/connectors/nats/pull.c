@@ -213,10 +213,7 @@ static struct consumer *active_consumer(struct jetstream_pull *pull)
 
 static bool request(struct jetstream *js, struct jetstream_pull *pull, struct consumer *consumer, uint64_t records)
 {
-    if (consumer_is_overdue(consumer, clock_monotonic_ms())) {
-        if (!jetstream_check_permissions(js)) return false;
-        consumer_drop(consumer);
-    }
+    if (consumer_is_overdue(consumer, clock_monotonic_ms())) consumer_drop(consumer);
     if (!ensure_consumer(js, pull, consumer)) return false;
     uint64_t now_ms = clock_monotonic_ms();
     if (!consumer_has_request(consumer, now_ms)) {
@@ -342,12 +339,13 @@ static bool receive(struct jetstream *js, uint32_t wait_ms)
     natsStatus status = libnats.natsSubscription_NextMsg(&message, js->replies, wait_ms);
     for (uint64_t now_ms = clock_monotonic_ms(); status == NATS_OK;) {
         struct consumer_reply reply = consumer_parse_reply(message);
-        bool is_ok = on_reply(js, &reply, now_ms);
+        bool is_ok = consumer_check_reply(js, &reply) && on_reply(js, &reply, now_ms);
         libnats.natsMsg_Destroy(reply.message);
         if (!is_ok) return false;
         status = libnats.natsSubscription_NextMsg(&message, js->replies, 0);
     }
-    if (status != NATS_NO_RESPONDERS) return status == NATS_TIMEOUT || jetstream_check(js, status);
+    if (status == NATS_TIMEOUT) return jetstream_check_permissions(js);
+    if (status != NATS_NO_RESPONDERS) return jetstream_check(js, status);
     for (uint32_t i = 0; i < js->pulls_count; i++)
         if (!recover_discarded(js, &js->pulls[i])) return false;
     return true;
