@@ -22,6 +22,7 @@ if(PERUN_WITH_NATS)
   pkg_check_modules(NATS REQUIRED libnats>=3.4)
   perun_library(worker_nats connectors/nats worker_log)
   target_include_directories(worker_nats SYSTEM PRIVATE ${NATS_INCLUDE_DIRS})
+  target_link_options(worker_nats INTERFACE "LINKER:--export-dynamic-symbol=natsSock_*") # See nats/client.c.
   target_link_libraries(worker_connectors PRIVATE worker_nats)
   target_compile_definitions(worker_connectors PRIVATE PERUN_WITH_NATS)
 endif()

@@ -1,7 +1,10 @@
 /* Passes jobs between an event loop and a thread, which starts with the first job. */
 #include "worker/connectors/log/job_thread.h"
 
+#include <fcntl.h>
 #include <stdatomic.h>
+#include <sys/socket.h>
+#include <unistd.h>
 
 static void finish_job(struct job_thread *thread, const char *error)
 {
@@ -63,9 +66,21 @@ bool job_thread_is_closing(const struct job_thread *thread)
     return atomic_load(&thread->is_closing);
 }
 
+bool job_thread_watch_socket(struct job_thread *thread, int fd)
+{
+    int previous = atomic_exchange(&thread->socket, fd < 0 ? 0 : fcntl(fd, F_DUPFD_CLOEXEC, 1));
+    if (previous > 0) (void)close(previous);
+    return !job_thread_is_closing(thread);
+}
+
 void job_thread_close(struct job_thread *thread)
 {
     atomic_store(&thread->is_closing, true);
+    int watched = atomic_exchange(&thread->socket, 0);
+    if (watched > 0) {
+        (void)shutdown(watched, SHUT_RDWR);
+        (void)close(watched);
+    }
     if (thread->is_started)
         uv_sem_post(&thread->request);
     else

@@ -24,9 +24,12 @@ struct job_thread { /* Must be zeroed before job_thread_open. */
     const char *error;
     bool is_started;
     _Atomic bool is_done, is_closing, has_exited;
+    _Atomic int socket; /* A duplicate of the watched socket, or 0. The thread that takes it out closes it. */
 };
 
 void job_thread_open(struct job_thread *thread, uv_loop_t *loop, const struct job_thread_ops *ops);
 void job_thread_run(struct job_thread *thread); /* Starts a job. The thread must not be busy. */
 bool job_thread_is_closing(const struct job_thread *thread); /* Lets a long job return early. */
+/* Runs on the thread. Makes job_thread_close shut down the socket, or none if `fd` is -1. Returns false if closing. */
+bool job_thread_watch_socket(struct job_thread *thread, int fd);
 void job_thread_close(struct job_thread *thread); /* Suppresses on_done. on_closed follows when the job has returned. */

@@ -35,6 +35,9 @@ struct log_client {
 __attribute__((format(printf, 3, 4))) bool log_fail(struct log_client *client, enum connection_end end,
                                                     const char *format, ...);
 
+/* Lets a close end a login by shutting down its socket. Pass -1 afterwards. Returns false if the client is closing. */
+bool log_watch_login(struct log_client *client, int fd);
+
 struct log_header {
     struct text name, value;
 };

@@ -60,6 +60,11 @@ bool log_fail(struct log_client *client, enum connection_end end, const char *fo
     return false;
 }
 
+bool log_watch_login(struct log_client *client, int fd)
+{
+    return job_thread_watch_socket(&container_of(client, struct log_job, client)->thread, fd);
+}
+
 static void disconnect(struct job_thread *thread)
 {
     struct log_client *client = &container_of(thread, struct log_job, thread)->client;

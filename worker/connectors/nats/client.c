@@ -3,7 +3,9 @@
 
 #include <inttypes.h>
 #include <stdio.h>
+#include <sys/socket.h>
 
+#include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/catalog/nats_syntax.h"
 #include "worker/connectors/api/credential_files.h"
@@ -55,6 +57,48 @@ bool jetstream_check(const struct jetstream *js, natsStatus status)
     return log_fail(client, end, "NATS at %s: %s; %s", connector_param(&client->params, "servers", ""), cause, fix);
 }
 
+/* ---- Login timeouts ----
+ * libnats before 3.11 waits forever for a TLS handshake. Before 3.8, it also repeats a failed read of the response to
+ * CONNECT forever, unless the error is NATS_CONNECTION_CLOSED. Its API offers neither the socket nor a way to cancel.
+ * The executable therefore exports two of the library's internal functions, and the dynamic linker prefers them. The
+ * soname includes the minor version, so their signatures cannot change. */
+
+static _Thread_local struct login {
+    struct log_client *client; /* NULL outside of a login. */
+    uint64_t expiry_ms; /* A failure from this time on is a timeout. */
+} login;
+
+#if LIBNATS_CAN_HANG
+natsStatus natsSock_Read(void *context, char *buffer, size_t size, int *count)
+{
+    natsStatus status = libnats.natsSock_Read(context, buffer, size, count);
+    if (status == NATS_TIMEOUT) login.expiry_ms = 0;
+    return status == NATS_OK || login.client == NULL ? status : NATS_CONNECTION_CLOSED;
+}
+
+/* Is called for each new socket, and before and after its handshake. The socket blocks only during the handshake. */
+natsStatus natsSock_SetBlocking(int fd, bool is_blocking)
+{
+    if (login.client == NULL) return libnats.natsSock_SetBlocking(fd, is_blocking);
+    if (!log_watch_login(login.client, fd)) return NATS_CONNECTION_CLOSED;
+    uint32_t timeout_ms = login.client->timeout_ms;
+    struct timeval timeout = {timeout_ms / 1000, timeout_ms % 1000 * 1000};
+    login.expiry_ms = is_blocking ? clock_monotonic_ms() + timeout_ms : UINT64_MAX;
+    (void)setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
+    (void)setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof timeout);
+    return libnats.natsSock_SetBlocking(fd, is_blocking);
+}
+#endif
+
+static natsStatus log_in(struct jetstream *js, natsOptions *options)
+{
+    login = (struct login){js->client, UINT64_MAX};
+    natsStatus status = libnats.natsConnection_Connect(&js->connection, options);
+    login.client = NULL;
+    (void)log_watch_login(js->client, -1);
+    return status != NATS_OK && clock_monotonic_ms() >= login.expiry_ms ? NATS_TIMEOUT : status;
+}
+
 /* ---- Connecting ---- */
 
 /* The default handler writes to stderr. jetstream_check reports the same errors. */
@@ -92,15 +136,26 @@ static natsStatus set_tls(natsOptions *options, const struct connector_params *p
     return status;
 }
 
+/* libnats copies credentials into the JSON of CONNECT without escaping them (checked up to 3.15). */
+static const char *escaped_param(struct text_builder *out, const struct connector_params *params, const char *name)
+{
+    const char *value = connector_param(params, name, NULL);
+    if (value == NULL) return NULL;
+    json_append_text(out, text_of(value));
+    out->data[--out->length] = '\0';
+    return out->data + 1;
+}
+
 static natsStatus set_credentials(natsOptions *options, const struct connector_params *params,
                                   const struct credential_files *files)
 {
+    OWNED(text_builder) user = {0}, secret = {0};
     const char *file = credential_files_path(files, "credentials_file", NULL),
-               *token = connector_param(params, "token", NULL);
+               *token = escaped_param(&secret, params, "token");
     if (file != NULL) return libnats.natsOptions_SetUserCredentialsFromFiles(options, file, NULL);
     if (token != NULL) return libnats.natsOptions_SetToken(options, token);
-    return libnats.natsOptions_SetUserInfo(options, connector_param(params, "username", NULL),
-                                           connector_param(params, "password", NULL));
+    return libnats.natsOptions_SetUserInfo(options, escaped_param(&user, params, "username"),
+                                           escaped_param(&secret, params, "password"));
 }
 
 static bool open_connection(struct jetstream *js)
@@ -121,7 +176,7 @@ static bool open_connection(struct jetstream *js)
     if (status == NATS_OK) status = libnats.natsOptions_SetAllowReconnect(options, false);
     if (status == NATS_OK) status = libnats.natsOptions_SetSendAsap(options, client->role == LOG_READER);
     if (status == NATS_OK) status = libnats.natsOptions_SetErrorHandler(options, on_async_error, NULL);
-    if (status == NATS_OK) status = libnats.natsConnection_Connect(&js->connection, options);
+    if (status == NATS_OK) status = log_in(js, options);
     libnats.natsOptions_Destroy(options);
     if (jetstream_check(js, status)) return true;
     credential_files_rename(&files, &client->error);

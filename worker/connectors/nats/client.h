@@ -9,8 +9,17 @@
 #include "common/json/value.h"
 #include "worker/connectors/log/log_driver.h"
 
+#define LIBNATS_CAN_HANG (NATS_VERSION_NUMBER < 0x030b00) /* See "Login timeouts" in client.c. */
+#if LIBNATS_CAN_HANG
+natsStatus natsSock_Read(void *context, char *buffer, size_t size, int *count);
+natsStatus natsSock_SetBlocking(int fd, bool is_blocking);
+#define LIBNATS_OVERRIDDEN(X) X(natsSock_Read) X(natsSock_SetBlocking)
+#else
+#define LIBNATS_OVERRIDDEN(X)
+#endif
+
 /* clang-format off */
-#define LIBNATS_FUNCTIONS(X) \
+#define LIBNATS_FUNCTIONS(X) LIBNATS_OVERRIDDEN(X) \
     X(nats_GetLastError) X(nats_ReleaseThreadMemory) X(natsStatus_GetText) \
     X(natsOptions_Create) X(natsOptions_Destroy) X(natsOptions_SetServers) X(natsOptions_SetName) \
     X(natsOptions_SetTimeout) X(natsOptions_SetWriteDeadline) X(natsOptions_SetAllowReconnect) \
