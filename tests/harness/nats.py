@@ -12,11 +12,11 @@ USERS = f'authorization {{ users: [{{user: perun, password: "{PASSWORD}"}}] }}'
 
 
 class Server:
-    def __init__(self, folder, name="nats", settings=USERS, port=None):
+    def __init__(self, folder, name="nats", settings=USERS, port=None, limits=""):
         self.folder, self.name, self.port = folder, name, port or free_port()
         (folder / f"{name}.conf").write_text(
             f"server_name: {name}\nlisten: 127.0.0.1:{self.port}\nmax_payload: 2MB\n"
-            f'jetstream {{ store_dir: "{name}-store" }}\n{settings}\n'
+            f'jetstream {{ store_dir: "{name}-store", limits {{ {limits} }} }}\n{settings}\n'
         )
 
     def start(self):
@@ -83,9 +83,9 @@ class JetStream(Log):
 
     kind, key, id_header, is_exactly_once = "nats", "topic(2)", "Nats-Msg-Id", True
 
-    def __init__(self, folder, settings=USERS):
+    def __init__(self, folder, settings=USERS, limits=""):
         super().__init__()
-        self.server = Server(folder, settings=settings).start()
+        self.server = Server(folder, settings=settings, limits=limits).start()
         self.callback(self.server.stop)
 
     def api(self, subject, **body):
