@@ -19,7 +19,7 @@
 #include "common/net/tls.h"
 
 #define REQUEST_TIMEOUT_MS 15000u
-#define RESPONSE_BYTES_MAX 4096u /* Only the status is used. */
+#define RESPONSE_BYTES_MAX 4096u
 
 /* ---- The URLs ---- */
 
@@ -266,13 +266,23 @@ static void notifier_free(struct notifier *n)
     notices_free(&n->notices);
 }
 
-/* The status decides, even if the body is endless. The body is not printed, because it can quote the URL. */
+/* The hosted Healthchecks service responds with the status 200 to a ping that it ignores. */
+static bool is_ignored_ping(struct text body)
+{
+    return text_is(body, "OK (not found)") || text_is(body, "OK (rate limited)");
+}
+
+/* An endless body is not a failure. Other bodies than those above are not printed, because they can quote the URL. */
 static void on_response(void *arg, const struct http_response *response)
 {
     struct receiver *receiver = arg;
-    bool is_accepted = response->status / 100 == 2;
-    char status[32];
-    snprintf(status, sizeof status, "HTTP status %u", response->status);
+    struct text body = text_trim(response->body);
+    bool is_ignored = is_ignored_ping(body), is_accepted = response->status / 100 == 2 && !is_ignored;
+    char status[64];
+    if (is_ignored)
+        snprintf(status, sizeof status, "the service ignored it with \"%.*s\"", TEXT_ARGS(body));
+    else
+        snprintf(status, sizeof status, "HTTP status %u", response->status);
     if (!is_accepted && !receiver->is_failing)
         screen_log("warning: a request to the URL of %s failed: %s; check the URL and its service", receiver->flag,
                    response->status != 0            ? status

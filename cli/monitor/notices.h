@@ -9,13 +9,15 @@
  * - A message also lists the findings that are not confirmed yet, so that one fault causes one message.
  * - The end of a finding waits up to five minutes for the end of those that began with it or later, so that one
  *   recovery causes one message.
+ * - A message that is too long first loses the causes and fixes of its later findings. Findings that still do not fit
+ *   remain unsent, so a later message has them.
  * - Messages are five minutes apart, unless a critical finding is new. */
 #pragma once
 
 #include "common/base/map.h"
 
 #define NOTICES_CHECK_MS 10000u /* The intended time between two checks. */
-#define NOTICES_TEXT_BYTES_MAX 3500u /* Chat services accept about 4,000 characters. */
+#define NOTICES_TEXT_BYTES_MAX 2000u /* Discord accepts 2,000 characters, and none is shorter than a byte. */
 
 enum notice_class {
     NOTICE_FAULT, /* Is repeated daily, and its end is sent. */

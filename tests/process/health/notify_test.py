@@ -384,6 +384,23 @@ def test_a_message_leaves_the_names_of_the_users_own_setup_intact(tmp_path, rece
     assert "there is no file mes.token in" in receiver.messages()[0]
 
 
+def test_a_ping_that_healthchecks_ignores_is_a_failure(tmp_path):
+    answer = "OK"
+    with Webhook(lambda request: (200, {}, answer)) as service:
+        with RunProcess(tmp_path, "-c", "stream Beat = timer(1h)") as site:
+            argv = ["doctor", "--server", site.url, "--heartbeat", service.url]
+            assert "accepted the request" in perun(None, *argv).stderr
+            for answer in "OK (rate limited)\n", "OK (not found)":
+                done = perun(None, *argv)
+                assert done.returncode == 1 and answer.strip() in done.stderr and "accepted" not in done.stderr
+            with contextlib.ExitStack() as stack:
+                watcher = Process("doctor", [binary(), *argv, "--watch"], tmp_path, env=fast_waits("perun", tmp_path))
+                stack.callback(watcher.start().stop)
+                watcher.wait_line("the service ignored it", 60)
+                answer = "OK"
+                watcher.wait_line("the URL of --heartbeat works again", 60)
+
+
 def test_a_receiver_that_never_responds_does_not_delay_the_stop(tmp_path, broker):
     released = threading.Event()
     with Webhook(lambda request: released.wait() and 200) as silent:

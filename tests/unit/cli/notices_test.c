@@ -84,6 +84,7 @@ static const char *run(struct play *play, unsigned seconds)
             bool is_delivered = s < play->down_from_s || s >= play->down_to_s;
             text_builder_clear(&play->last);
             notices_begin_delivery(&notices, "m", &play->last);
+            INVARIANT(play->last.length <= 2000);
             notices_end_delivery(&notices, is_delivered, notices.check_ms);
             play->attempts++;
             if (is_delivered) append_outline(&play->trace, s, text_builder_view(&play->last));
@@ -424,8 +425,45 @@ TEST(a_long_message_is_cut_between_findings_and_keeps_the_critical_ones)
     }
     notices_end_check(&notices, true, &(struct map){0}, START_MS);
     notices_begin_delivery(&notices, "m", &message);
-    CHECK(message.length <= NOTICES_TEXT_BYTES_MAX && text_is_utf8(text_builder_view(&message)));
+    CHECK(message.length <= 2000 && text_is_utf8(text_builder_view(&message)));
     CHECK(text_starts_with(text_builder_view(&message),
                            "m is failing\n\nCritical: p0, p1, p2, p3, p4 and 95 more: kind9\n"));
-    CHECK(text_ends_with(text_builder_view(&message), "\n\n700 more findings; for the full list, run: perun doctor"));
+    CHECK(strstr(message.data, "€...\nFix: €") != NULL);
+    CHECK(strstr(message.data, "\n\nWarning: p0, p1, p2, p3, p4 and 95 more: kind8\n") != NULL);
+    CHECK(text_ends_with(text_builder_view(&message), "\n\nFor the remaining causes and fixes, run: perun doctor"));
+}
+
+TEST(a_finding_that_exceeds_a_message_by_itself_is_truncated)
+{
+    for (int shift = 0; shift < 4; shift++) {
+        OWNED(notices) notices = {0};
+        OWNED(text_builder) huge = {0}, message = {0};
+        text_append(&huge, text_slice("xxx", (size_t)shift));
+        for (int i = 0; i < 2000; i++) text_append_cstr(&huge, "🔥");
+        const char *text = huge.data;
+        notices_observe(&notices, &(struct observation){"a", text, NOTICE_FAULT, true, text, text, text, 0}, START_MS);
+        notices_observe(&notices, &(struct observation){"b", "", NOTICE_FAULT, false, "slow", "", "", 0}, START_MS);
+        notices_end_check(&notices, true, &(struct map){0}, START_MS);
+        notices_begin_delivery(&notices, text, &message);
+        CHECK(message.length <= 2000 && text_is_utf8(text_builder_view(&message)));
+        CHECK(strstr(message.data, " is failing\n\nCritical: ") != NULL);
+        CHECK(strstr(message.data, "...\n\n1 more finding; for the full list, run: perun doctor") != NULL);
+    }
+}
+
+TEST(findings_and_recoveries_that_do_not_fit_follow_in_later_messages)
+{
+    char kinds[90][64], line[128];
+    OWNED(play) play = {0};
+    for (int i = 0; i < 90; i++) {
+        snprintf(kinds[i], sizeof kinds[i], "problem %02d, which has a description of the usual length", i);
+        play.faults[i] = (struct fault)WARNING(kinds[i], "a", 100, HOUR_S);
+    }
+    const char *trace = run(&play, 2 * HOUR_S);
+    for (int i = 0; i < 180; i++) {
+        snprintf(line, sizeof line, " %s: a: %s.", i < 90 ? "Warning" : "Resolved", kinds[i % 90]);
+        const char *found = strstr(trace, line);
+        CHECK(found != NULL && strstr(found + 1, line) == NULL);
+    }
+    CHECK(play.attempts > 2 && play.attempts <= 12);
 }
