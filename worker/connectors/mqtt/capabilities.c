@@ -290,7 +290,7 @@ enum capabilities_action capabilities_on_packet(struct capabilities *c, const st
         return CAPABILITIES_DONE;
     }
     int result = read_packet(c, frame, body, &is_done, out);
-    if (result != 0) return give_up(c, result < 0 ? "protocol error" : mqtt_reason_text(result));
+    if (result != 0) return give_up(c, result < 0 ? "protocol error" : mqtt_connack_text(result));
     if (is_done || is_complete(c, step)) return next_step(c, out);
     if (step->kind == PUBLISH) write_messages(c, step, out);
     return CAPABILITIES_WAIT;

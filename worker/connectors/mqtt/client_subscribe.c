@@ -359,7 +359,7 @@ static void report_subscribed(struct mqtt_client *c)
         mqtt_append_broker(&reason, &c->mqtt);
         text_append_format(&reason, "subscription refused: %s", mqtt_reason_text(s->refused));
     }
-    int result = s->refused == 0 ? 0 : mqtt_is_overload(s->refused) ? ERR_BUSY : ERR_REFUSED;
+    int result = s->refused == 0 ? 0 : mqtt_reason_class(s->refused) == MQTT_TEMPORARY ? ERR_BUSY : ERR_REFUSED;
     c->base.options.events->on_subscribed(c->base.options.self, result, text_builder_cstr(&reason));
 }
 
@@ -388,7 +388,7 @@ static bool is_old_rabbit(const struct mqtt_client *c)
 static bool may_skip_filter(const struct mqtt_client *c, size_t index, uint8_t code)
 {
     const struct connection_options *options = &c->base.options;
-    return !mqtt_is_overload(code) && options->events->on_filter_refused != NULL &&
+    return mqtt_reason_class(code) != MQTT_TEMPORARY && options->events->on_filter_refused != NULL &&
            options->events->on_filter_refused(options->self, index, mqtt_reason_text(code));
 }
 

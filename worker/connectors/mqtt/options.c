@@ -173,73 +173,91 @@ void mqtt_append_broker(struct text_builder *out, const struct mqtt_options *opt
 }
 
 /* ---- Reason codes (MQTT 3.1.1 section 3.2.2.3, MQTT 5 section 2.4) ---- */
-static const struct {
+static const struct reason {
     int code;
+    enum mqtt_reason_class class;
+    bool blames_outputs; /* The client's publications, or their rate, can be the cause. */
     const char *text;
 } reasons[] = {
-    {1, "protocol version not accepted"},
-    {2, "client id rejected"},
-    {3, "broker unavailable"},
-    {4, "bad user name or password"},
-    {5, "not authorized"},
-    {0x80, "unspecified error"},
-    {0x81, "malformed packet"},
-    {0x82, "protocol error"},
-    {0x83, "implementation-specific error"},
-    {0x84, "protocol version not accepted"},
-    {0x85, "client id rejected"},
-    {0x86, "bad user name or password"},
-    {0x87, "not authorized"},
-    {0x88, "broker unavailable"},
-    {0x89, "broker busy"},
-    {0x8A, "banned"},
-    {0x8B, "broker is shutting down"},
-    {0x8C, "bad authentication method"},
-    {0x8D, "keep-alive timeout"},
-    {0x8E, "session taken over by another client"},
-    {0x8F, "topic filter not accepted"},
-    {0x90, "topic not accepted"},
-    {0x91, "packet id in use"},
-    {0x93, "receive maximum exceeded"},
-    {0x95, "packet too large"},
-    {0x96, "message rate too high"},
-    {0x97, "quota exceeded"},
-    {0x99, "payload format not accepted"},
-    {0x9A, "retained messages not supported"},
-    {0x9B, "QoS not supported"},
-    {0x98, "disconnected by the broker's administrator"},
-    {0x9C, "use another broker"},
-    {0x9D, "broker has moved"},
-    {0x9E, "shared subscriptions not supported"},
-    {0x9F, "connection rate exceeded"},
+    {0x00, MQTT_SUCCESS, false, "normal disconnection"},
+    {0x01, MQTT_SUCCESS, false, "granted QoS 1"},
+    {0x02, MQTT_SUCCESS, false, "granted QoS 2"},
+    {0x04, MQTT_SUCCESS, false, "disconnect with will message"},
+    {0x10, MQTT_SUCCESS, false, "no matching subscribers"},
+    {0x11, MQTT_SUCCESS, false, "no subscription existed"},
+    {0x18, MQTT_SUCCESS, false, "continue authentication"},
+    {0x19, MQTT_SUCCESS, false, "re-authenticate"},
+    {0x80, MQTT_EITHER, false, "unspecified error"},
+    {0x81, MQTT_PERMANENT, true, "malformed packet"},
+    {0x82, MQTT_PERMANENT, true, "protocol error"},
+    {0x83, MQTT_EITHER, false, "implementation-specific error"},
+    {0x84, MQTT_PERMANENT, false, "protocol version not accepted"},
+    {0x85, MQTT_PERMANENT, false, "client id rejected"},
+    {0x86, MQTT_PERMANENT, false, "bad user name or password"},
+    {0x87, MQTT_PERMANENT, true, "not authorized"},
+    {0x88, MQTT_TEMPORARY, false, "broker unavailable"},
+    {0x89, MQTT_TEMPORARY, true, "broker busy"},
+    {0x8A, MQTT_PERMANENT, false, "banned"},
+    {0x8B, MQTT_TEMPORARY, false, "broker is shutting down"},
+    {0x8C, MQTT_PERMANENT, false, "bad authentication method"},
+    {0x8D, MQTT_TEMPORARY, false, "keep-alive timeout"},
+    {0x8E, MQTT_TEMPORARY, false, "session taken over by another client"},
+    {0x8F, MQTT_PERMANENT, false, "topic filter not accepted"},
+    {0x90, MQTT_PERMANENT, true, "topic not accepted"},
+    {0x91, MQTT_TEMPORARY, false, "packet id in use"},
+    {0x92, MQTT_TEMPORARY, false, "packet id not found"},
+    {0x93, MQTT_TEMPORARY, true, "receive maximum exceeded"},
+    {0x94, MQTT_PERMANENT, false, "topic alias not accepted"},
+    {0x95, MQTT_PERMANENT, true, "packet too large"},
+    {0x96, MQTT_TEMPORARY, true, "message rate too high"},
+    {0x97, MQTT_TEMPORARY, true, "quota exceeded"},
+    {0x98, MQTT_TEMPORARY, false, "disconnected by the broker's administrator"},
+    {0x99, MQTT_PERMANENT, true, "payload format not accepted"},
+    {0x9A, MQTT_PERMANENT, true, "retained messages not supported"},
+    {0x9B, MQTT_PERMANENT, true, "QoS not supported"},
+    {0x9C, MQTT_TEMPORARY, false, "use another broker"},
+    {0x9D, MQTT_PERMANENT, false, "broker has moved"},
+    {0x9E, MQTT_PERMANENT, false, "shared subscriptions not supported"},
+    {0x9F, MQTT_TEMPORARY, true, "connection rate exceeded"},
+    {0xA0, MQTT_TEMPORARY, false, "maximum connect time reached"},
+    {0xA1, MQTT_PERMANENT, false, "subscription identifiers not supported"},
+    {0xA2, MQTT_PERMANENT, false, "wildcard subscriptions not supported"},
 };
-const char *mqtt_reason_text(int code)
+static struct reason reason_of(int code)
 {
     for (size_t i = 0; i < ARRAY_COUNT(reasons); i++)
-        if (reasons[i].code == code) return reasons[i].text;
-    return "refused for an unknown reason";
+        if (reasons[i].code == code) return reasons[i];
+    return (struct reason){code, MQTT_EITHER, false, "refused for an unknown reason"};
 }
-bool mqtt_is_overload(int code)
+const char *mqtt_reason_text(int code)
 {
-    return code == 0x89 || code == 0x96 || code == 0x97 || code == 0x9F;
+    return reason_of(code).text;
+}
+enum mqtt_reason_class mqtt_reason_class(int code)
+{
+    return reason_of(code).class;
+}
+static struct reason connack_reason(int code)
+{
+    static const uint8_t of_version_3[] = {0, 0x84, 0x85, 0x88, 0x86, 0x87};
+    return reason_of((size_t)code < sizeof of_version_3 ? of_version_3[code] : code);
+}
+const char *mqtt_connack_text(int code)
+{
+    return connack_reason(code).text;
 }
 enum connection_end mqtt_connack_end(int code)
 {
-    return code == 3 || code == 0x88 || code == 0x8B || mqtt_is_overload(code) ? CONNECTION_BUSY : CONNECTION_REFUSED;
+    enum mqtt_reason_class class = connack_reason(code).class;
+    return class == MQTT_TEMPORARY || class == MQTT_EITHER ? CONNECTION_BUSY : CONNECTION_REFUSED;
+}
+bool mqtt_is_overload(int code)
+{
+    return reason_of(code).class == MQTT_TEMPORARY && reason_of(code).blames_outputs;
 }
 bool mqtt_is_permanent_refusal(int code)
 {
-    switch (code) {
-    case 0x81:
-    case 0x82:
-    case 0x87:
-    case 0x90:
-    case 0x95:
-    case 0x99:
-    case 0x9A:
-    case 0x9B: return true;
-    default: return false;
-    }
+    return reason_of(code).class == MQTT_PERMANENT && reason_of(code).blames_outputs;
 }
 bool mqtt_is_version_refusal(int code)
 {

@@ -57,11 +57,17 @@ struct net_stream_target mqtt_link_target(const struct mqtt_options *options, st
 /* Appends an error prefix such as "broker c1:1883: ". */
 void mqtt_append_broker(struct text_builder *out, const struct mqtt_options *options);
 
-/* Returns a static description of an MQTT 3.1.1 CONNACK code (1 to 5) or an MQTT 5 reason code (128 and above). */
-const char *mqtt_reason_text(int code);
+enum mqtt_reason_class {
+    MQTT_SUCCESS,
+    MQTT_TEMPORARY, /* The same request can succeed later. */
+    MQTT_PERMANENT, /* The request or the broker's configuration must change. */
+    MQTT_EITHER, /* The code does not show which. This includes unknown codes. */
+};
+enum mqtt_reason_class mqtt_reason_class(int code);
+const char *mqtt_reason_text(int code); /* Returns the static name of an MQTT 5 reason code. */
+const char *mqtt_connack_text(int code); /* Also accepts the CONNACK codes of MQTT 3.1.1, which are 1 to 5. */
 enum connection_end mqtt_connack_end(int code); /* Classifies a CONNACK failure as temporary or permanent. */
 bool mqtt_is_overload(int code); /* True if the reason is a rate limit, a quota or a busy broker. */
 bool mqtt_is_version_refusal(int code);
-/* True if a reason in PUBACK, PUBREC or DISCONNECT means that the broker will never accept a publication. Any other
- * refusal must be retried. */
+/* True if a reason in PUBACK, PUBREC or DISCONNECT means that the broker will never accept a publication. */
 bool mqtt_is_permanent_refusal(int code);

@@ -253,7 +253,7 @@ static void probe_on_suback(struct mqtt_probe *probe, struct bytes body)
     if (suback.id > probe->items_count) return;
     probe->has_suback[suback.id - 1] = true;
     const char *refusal = suback.codes.data[0] < 0x80 ? NULL : mqtt_reason_text(suback.codes.data[0]);
-    bool is_temporary = mqtt_is_overload(suback.codes.data[0]);
+    bool is_temporary = mqtt_reason_class(suback.codes.data[0]) == MQTT_TEMPORARY;
     probe->items[suback.id - 1].refusal = is_temporary ? NULL : refusal;
     if (!is_temporary && memchr(probe->has_suback, false, probe->items_count) != NULL) return;
     probe_disconnect(probe);
@@ -289,11 +289,20 @@ static void probe_on_connack(struct mqtt_probe *probe, struct bytes body)
     if (connack.code == 0 && probe->scratch_topic != NULL)
         start_test(probe);
     else if (!is_ok && mqtt_is_version_refusal(connack.code) && probe->is_v5)
-        on_end(probe, mqtt_reason_text(connack.code));
+        on_end(probe, mqtt_connack_text(connack.code));
     else if (!is_ok && mqtt_connack_end(connack.code) == CONNECTION_REFUSED)
-        probe_reject(probe, mqtt_reason_text(connack.code));
+        probe_reject(probe, mqtt_connack_text(connack.code));
     else
-        probe_finish(probe, is_ok ? NULL : mqtt_reason_text(connack.code));
+        probe_finish(probe, is_ok ? NULL : mqtt_connack_text(connack.code));
+}
+/* Unless its reason is temporary, a DISCONNECT after a SUBSCRIBE is left to on_end, which may blame the filter. */
+static void probe_on_disconnect(struct mqtt_probe *probe, struct bytes body)
+{
+    uint8_t code;
+    if (mqtt_disconnect_read(body, &code) != 0)
+        probe_finish(probe, "protocol error");
+    else if (!probe->is_subscribing || mqtt_reason_class(code) == MQTT_TEMPORARY)
+        probe_finish(probe, mqtt_reason_text(code));
 }
 static void on_retry(uv_timer_t *timer)
 {
@@ -328,6 +337,8 @@ static void probe_on_packet(struct mqtt_probe *probe, const struct mqtt_frame *f
         probe_on_connack(probe, body);
     } else if (mqtt_frame_type(frame) == MQTT_SUBACK) {
         probe_on_suback(probe, body);
+    } else if (mqtt_frame_type(frame) == MQTT_DISCONNECT) {
+        probe_on_disconnect(probe, body);
     }
 }
 /* Returns false if the first packet is incomplete or invalid. */
@@ -343,7 +354,9 @@ static bool read_packet(struct mqtt_probe *probe)
         end_test(probe, "protocol error");
         return false;
     }
-    if (rc != 0 || (!is_testing && mqtt_frame_type(&frame) != MQTT_CONNACK && !probe->is_subscribing)) {
+    bool is_expected =
+        rc == 0 && (mqtt_frame_type(&frame) == MQTT_CONNACK || mqtt_frame_type(&frame) == MQTT_DISCONNECT);
+    if (rc != 0 || (!is_testing && !is_expected && !probe->is_subscribing)) {
         probe_finish(probe, "protocol error");
         return false;
     }

@@ -100,3 +100,28 @@ TEST(mqtt_option_errors_name_the_parameter)
         text_builder_free(&why);
     }
 }
+TEST(every_reason_code_has_a_name_and_a_class)
+{
+    static const uint8_t success[] = {0x00, 0x01, 0x02, 0x04, 0x10, 0x11, 0x18, 0x19}, either[] = {0x80, 0x83};
+    static const uint8_t temporary[] = {0x88, 0x89, 0x8B, 0x8D, 0x8E, 0x91, 0x92,
+                                        0x93, 0x96, 0x97, 0x98, 0x9C, 0x9F, 0xA0};
+    static const uint8_t of_output[] = {0x81, 0x82, 0x87, 0x90, 0x95, 0x99, 0x9A, 0x9B};
+    static const uint8_t of_client[] = {0x84, 0x85, 0x86, 0x8A, 0x8C, 0x8F, 0x94, 0x9D, 0x9E, 0xA1, 0xA2};
+    for (int code = 0; code <= UINT8_MAX; code++) {
+        bool is_final = memchr(of_output, code, sizeof of_output) != NULL;
+        enum mqtt_reason_class class = memchr(success, code, sizeof success) != NULL                   ? MQTT_SUCCESS
+                                       : memchr(temporary, code, sizeof temporary) != NULL             ? MQTT_TEMPORARY
+                                       : is_final || memchr(of_client, code, sizeof of_client) != NULL ? MQTT_PERMANENT
+                                                                                                       : MQTT_EITHER;
+        bool is_named = strstr(mqtt_reason_text(code), "unknown") == NULL;
+        CHECK_INT(mqtt_reason_class(code), class);
+        CHECK_INT(is_named, class != MQTT_EITHER || memchr(either, code, sizeof either) != NULL);
+        CHECK_INT(mqtt_is_permanent_refusal(code), is_final);
+        if (code >= 0x80)
+            CHECK_INT(mqtt_connack_end(code), class == MQTT_PERMANENT ? CONNECTION_REFUSED : CONNECTION_BUSY);
+    }
+    CHECK_STR(mqtt_reason_text(4), "disconnect with will message");
+    CHECK_STR(mqtt_connack_text(4), "bad user name or password");
+    CHECK_INT(mqtt_connack_end(3), CONNECTION_BUSY);
+    CHECK_INT(mqtt_connack_end(5), CONNECTION_REFUSED);
+}
