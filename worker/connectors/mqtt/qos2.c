@@ -115,6 +115,18 @@ bool qos2_is_in_window(const struct qos2 *qos2, uint64_t number)
     uint32_t window = qos2_window(qos2, number);
     return qos2_output(qos2, id_of_number(window, number - window))->phase == QOS2_FREE;
 }
+uint32_t qos2_unreleased_max(const struct qos2 *qos2, uint64_t now_ms)
+{
+    uint64_t limit = qos2->lowered_max + (now_ms - qos2->lowered_ms) / QOS2_REGAIN_MS;
+    return qos2->lowered_max == 0 || limit > QOS2_UNRELEASED_MAX ? QOS2_UNRELEASED_MAX : (uint32_t)limit;
+}
+void qos2_on_exceeded(struct qos2 *qos2, uint64_t now_ms)
+{
+    uint32_t limit = qos2_unreleased_max(qos2, now_ms);
+    if (qos2->quota < limit) limit = qos2->quota;
+    qos2->lowered_max = limit > 1 ? limit / 2 : 1;
+    qos2->lowered_ms = now_ms;
+}
 void qos2_widen(struct qos2 *qos2, uint64_t from)
 {
     make_wide_ids(qos2);

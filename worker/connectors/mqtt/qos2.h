@@ -15,6 +15,9 @@
  * range of ids with a window of QOS2_WIDE_SLOTS. That number is part of the pipeline's state (connection.sink_state),
  * and is replicated before it takes effect. Other pipelines keep the narrow window, which is much cheaper to recover.
  *
+ * The broker's limit on unreleased outputs (qos2_unreleased_max) is applied to the range of uncommitted numbers. It
+ * therefore also covers the outputs that a previous owner has left in the session.
+ *
  * An output is unnumbered if the session is clean, or if it was inherited from another connection. Such an output is
  * delivered at least once, and is released as soon as the broker has it. */
 #pragma once
@@ -29,6 +32,9 @@
 #define QOS2_END_ID 4096u /* QoS 1 publications use the ids from this one on. */
 /* In-flight limit for MQTT 3.1.1, which has no Receive Maximum. Matches the Mosquitto default. */
 #define QOS2_QUOTA_V3 20u
+/* EMQX allows 100 unreleased messages by default. With all 100, it refuses even the retransmission of one of them. */
+#define QOS2_UNRELEASED_MAX 99u
+#define QOS2_REGAIN_MS 10000u /* A lowered limit grows by one output in this time. */
 
 enum qos2_phase {
     QOS2_FREE,
@@ -53,6 +59,8 @@ struct qos2 { /* Per-connection state. Stays zeroed if there are no QoS 2 output
     uint32_t in_flight; /* Ids in use. Each counts against the quota until PUBCOMP. Includes `leftovers`. */
     /* Released ids that await PUBCOMP and have no outbox record, such as those of a previous owner. */
     uint32_t leftovers;
+    uint32_t lowered_max; /* The limit on unreleased outputs at `lowered_ms`, or 0 if it was never lowered. */
+    uint64_t lowered_ms;
     bool is_recovering; /* The outputs left by the previous connection have not been released yet. */
     bool is_redelivery_done; /* All redelivered inputs have arrived, although some may still be buffered. */
 };
@@ -92,6 +100,9 @@ static inline uint32_t qos2_window(const struct qos2 *qos2, uint64_t number)
 /* True if the output that precedes the window of `number` is complete. Outputs of any QoS must wait for this, because
  * they advance the range that qos2_recover releases. */
 bool qos2_is_in_window(const struct qos2 *qos2, uint64_t number);
+uint32_t qos2_unreleased_max(const struct qos2 *qos2, uint64_t now_ms); /* At least 1. */
+/* Halves the limit after the broker has disconnected with "receive maximum exceeded". Call before qos2_on_down. */
+void qos2_on_exceeded(struct qos2 *qos2, uint64_t now_ms);
 /* Sets `wide_from`. No output from that number on may have been sent with the narrow window. */
 void qos2_widen(struct qos2 *qos2, uint64_t from);
 /* Releases all ids of the wide window, which a pipeline may have used before it lost its state. */
