@@ -94,6 +94,25 @@ uint32_t mqtt_outbox_drop_withheld(struct outbox *outbox, uint16_t input)
     outbox_trim(outbox);
     return before - outbox->withheld;
 }
+void mqtt_outbox_restore_withheld(struct outbox *outbox, uint16_t input)
+{
+    for (size_t at = outbox->head; at < outbox->end && outbox->withheld > 0; at += record_at(outbox, at)->length) {
+        struct outbox_record *record = record_at(outbox, at);
+        if (!record->is_withheld || mqtt_tag_input(record->tag) != input) continue;
+        record->is_withheld = false;
+        outbox->withheld--;
+        outbox->waiting++;
+        outbox->waiting_bytes += record->length;
+        if (at < outbox->next) outbox->next = at;
+    }
+}
+void mqtt_outbox_supersede(struct outbox *outbox, uint64_t position)
+{
+    const struct outbox_record *newer = record_at(outbox, (size_t)(position - outbox->base));
+    for (size_t at = outbox->head; newer->retain && outbox->base + at < position; at += record_at(outbox, at)->length)
+        if (strcmp((const char *)(record_at(outbox, at) + 1), (const char *)(newer + 1)) == 0)
+            record_at(outbox, at)->retain = false;
+}
 /* The records are copied to the end, because `next` may already have passed them. The loop uses positions instead of
  * offsets, because reserving space can compact the buffer. */
 uint32_t mqtt_outbox_requeue_withheld(struct outbox *outbox)

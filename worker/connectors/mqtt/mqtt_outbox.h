@@ -40,5 +40,9 @@ uint64_t mqtt_outbox_first_awaited(const struct outbox *outbox, uint64_t from);
 void mqtt_outbox_withhold(struct outbox *outbox);
 /* Drops the withheld outputs of a redelivered input and returns their count. */
 uint32_t mqtt_outbox_drop_withheld(struct outbox *outbox, uint16_t input);
+/* Makes the withheld outputs of a redelivered input sendable again in their place. Nothing may be in flight. */
+void mqtt_outbox_restore_withheld(struct outbox *outbox, uint16_t input);
+/* Call when an output has overtaken others. If it is retained, they must no longer replace it on its topic. */
+void mqtt_outbox_supersede(struct outbox *outbox, uint64_t position);
 /* Moves all withheld outputs to the end of the queue and returns their count. Call when redelivery has finished. */
 uint32_t mqtt_outbox_requeue_withheld(struct outbox *outbox);

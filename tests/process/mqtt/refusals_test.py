@@ -1,0 +1,142 @@
+"""Tests the reason codes that can concern one output or all of them, and the QoS 2 rules of EMQX."""
+import collections
+import json
+
+import paho.mqtt.subscribe
+import pytest
+
+from tests.harness.broker import Broker
+from tests.harness.cluster import Cluster
+from tests.harness.load import Sink
+from tests.harness.process import wait_until
+from tests.harness.sink_scene import SinkScene
+from tests.harness.strict_proxy import DISCONNECT, PUBACK, PUBLISH, PUBREC, StrictProxy
+
+PUBREL, DUP = 6, 8
+UNSPECIFIED, NOT_WILLING, RECEIVE_MAXIMUM_EXCEEDED = 0x80, 0x83, 0x93
+
+
+class Proxy(StrictProxy):
+    """code_for(seq) returns the reason code for an output, or 0. Like EMQX, the proxy disconnects on any QoS 2 PUBLISH
+    while `unreleased_max` are unreleased."""
+
+    def __init__(self, target):
+        super().__init__(target)
+        self.code_for, self.unreleased_max, self.unreleased = lambda seq: 0, 100, set()
+        self.attempts, self.exceeded, self.has_dup_at_qos_2 = collections.Counter(), 0, False
+
+    def _respond(self, first, body, in_flight):
+        qos = first >> 1 & 3
+        if first >> 4 == PUBREL:
+            self.unreleased.discard(body[:2])
+        if first >> 4 != PUBLISH or b'{"seq"' not in body:
+            return None
+        packet_id = body[2 + int.from_bytes(body[:2], "big") :][:2]
+        self.has_dup_at_qos_2 |= qos == 2 and first & DUP != 0
+        if qos == 2 and len(self.unreleased) >= self.unreleased_max:
+            self.exceeded += 1
+            return bytes([DISCONNECT << 4, 2, RECEIVE_MAXIMUM_EXCEEDED, 0])
+        seq = json.loads(body[body.rindex(b'{"seq"') :])["seq"]
+        self.attempts[seq] += 1
+        if not (code := self.code_for(seq)):
+            self.unreleased |= {packet_id} if qos == 2 else set()
+            return None
+        if self.disconnects:
+            return bytes([DISCONNECT << 4, 2, code, 0])
+        return bytes([(PUBACK if qos == 1 else PUBREC) << 4, 3, *packet_id, code])
+
+
+class Scene(SinkScene):
+    def __init__(self, cluster):
+        super().__init__(cluster)
+        self.proxy, self.topic, self.received = Proxy(cluster.broker.port).open(), f"{self.name}/out", []
+        sink = Sink(cluster.broker.port, [self.topic], client_id=f"{self.name}-sink")
+        sink.client.message_callback_add(self.topic, lambda _c, _d, m: self.received.append(json.loads(m.payload)["seq"]))
+        self.callback(self.proxy.cut)
+        self.callback(sink.close)
+
+    def run(self, qos, client="native", disconnects=False):
+        """The pipeline is direct unless the QoS is 2. Its inputs and outputs share a connection."""
+        self.proxy.disconnects = disconnects
+        self.put_connector(self.name, "mqtt", {"host": "127.0.0.1", "port": self.proxy.port, "client": client})
+        self.deploy_program(
+            f'stream S = E.from({self.name}, topic: "{self.name}").emit(seq)'
+            f'.to({self.name}, topic: "{self.topic}", qos: {qos}, retain: true, payload: {{seq: seq}})'
+        )
+
+    def send(self, numbers):
+        for seq in numbers:
+            self.publish({"seq": seq}).wait_for_publish(30)
+
+    def wait_received(self, numbers):
+        wait_until(lambda: set(numbers) <= set(self.received), 60, "the outputs")
+
+    def retained(self):
+        return json.loads(paho.mqtt.subscribe.simple(self.topic, port=self.cluster.broker.port).payload)["seq"]
+
+
+@pytest.fixture(scope="module")
+def plant():
+    cluster = Cluster(coordinators=1, workers=1)
+    cluster.broker = Broker(cluster.folder, extra="max_inflight_messages 1000")
+    with cluster:
+        yield cluster
+
+
+@pytest.fixture
+def scene(plant):
+    with Scene(plant) as started:
+        yield started
+
+
+@pytest.mark.parametrize(
+    "qos, client, disconnects",
+    [(1, "native", False), (2, "native", False), (0, "native", True), (2, "native", True), (1, "paho", False)],
+)
+def test_unwanted_outputs_among_good_ones_become_dead_letters(scene, qos, client, disconnects):
+    unwanted = {0, 1, 2, 9, 20, 21, 38}
+    scene.proxy.code_for = lambda seq: NOT_WILLING if seq in unwanted else 0
+    scene.run(qos, client, disconnects)
+    scene.send(range(40))
+    wanted = sorted(set(range(40)) - unwanted)
+    scene.wait_received(wanted)
+    letters = scene.wait_letters(len(unwanted))
+    assert [letter["cause"] for letter in letters] == ["implementation-specific error"] * len(unwanted)
+    assert qos < 2 or scene.received == wanted
+
+
+@pytest.mark.parametrize("qos, disconnects", [(1, True), (2, False)])
+def test_nothing_is_discarded_while_the_broker_refuses_everything(scene, qos, disconnects):
+    is_down = True
+
+    def code_for(seq):
+        """Recovers with a preview, which is the worst case for the order."""
+        nonlocal is_down
+        is_down &= seq != 9 or scene.proxy.attempts[0] < 3
+        return UNSPECIFIED if is_down else 0
+
+    scene.proxy.code_for = code_for
+    scene.run(qos, disconnects=disconnects)
+    scene.send(range(10))
+    expected = list(range(10))
+    wait_until(lambda: len(scene.received) >= (10 if qos == 2 else 11), 60, "the outputs")
+    assert scene.received == (expected if qos == 2 else [9, *expected])
+    assert scene.retained() == 9 and not scene.letters.events()
+
+
+def test_an_overtaken_output_does_not_replace_the_retained_value(scene):
+    scene.proxy.code_for = lambda seq: UNSPECIFIED if seq == 0 and scene.proxy.attempts[0] == 1 else 0
+    scene.run(1)
+    scene.publish([{"seq": 0}, {"seq": 1}])
+    scene.wait_received([0, 1])
+    assert scene.retained() == 1
+
+
+@pytest.mark.parametrize("unreleased_max", [100, 10])
+def test_qos_2_stays_within_the_limit_of_unreleased_messages(scene, unreleased_max):
+    scene.proxy.unreleased_max = unreleased_max
+    scene.run(2)
+    scene.publish([{"seq": seq} for seq in range(1000)])
+    scene.wait_received(range(1000))
+    assert scene.received == list(range(1000)) and not scene.proxy.has_dup_at_qos_2
+    assert (scene.proxy.exceeded == 0) == (unreleased_max == 100)
