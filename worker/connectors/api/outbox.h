@@ -20,6 +20,8 @@ struct outbox { /* A zeroed struct is empty. */
     uint32_t waiting; /* Number of unsent publications. */
     uint32_t withheld; /* Held back by the connector. Counted in neither `sent` nor `waiting`. */
     size_t waiting_bytes;
+    /* Nonzero during on_message of a redelivered input that keeps its earlier outputs. The position after them. */
+    uint64_t kept_end;
     uint64_t settled; /* Number of publications settled so far, up to the first unsettled one. */
     uint64_t settled_number; /* Highest output number among the publications counted in `settled`. */
 };

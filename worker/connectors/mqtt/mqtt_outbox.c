@@ -64,6 +64,15 @@ uint64_t mqtt_outbox_first_awaited(const struct outbox *outbox, uint64_t from)
     while (at < outbox->next && !record_should_send(record_at(outbox, at))) at += record_at(outbox, at)->length;
     return outbox->base + at;
 }
+bool mqtt_outbox_delays_input(const struct outbox *outbox, uint16_t input, uint64_t end)
+{
+    for (size_t at = outbox->head; outbox->base + at < end; at += record_at(outbox, at)->length) {
+        const struct outbox_record *record = record_at(outbox, at);
+        uint16_t cause = mqtt_tag_input(record->tag);
+        if (!record->is_done && (cause == input || cause == 0 || record->reason != 0)) return true;
+    }
+    return false;
+}
 void mqtt_outbox_withhold(struct outbox *outbox)
 {
     for (size_t at = outbox->head; at < outbox->end; at += record_at(outbox, at)->length) {

@@ -34,6 +34,8 @@ bool mqtt_outbox_next_id(const struct outbox *outbox, uint64_t *position, uint16
 /* Returns the position of the first publication at or after `from` that needs a PUBACK or PUBREC, or else the end of
  * the outbox. Skips withheld publications. */
 uint64_t mqtt_outbox_first_awaited(const struct outbox *outbox, uint64_t from);
+/* True if an unsettled publication before `end` may stem from this input. That includes all dead letters. */
+bool mqtt_outbox_delays_input(const struct outbox *outbox, uint16_t input, uint64_t end);
 /* Withholds the outputs of unacknowledged inputs. Call directly after outbox_rewind if the session was resumed. The
  * broker normally redelivers those inputs, so resending their outputs would create duplicates. A broker that crashed
  * may have lost the inputs, however, so the outputs cannot be dropped yet. */

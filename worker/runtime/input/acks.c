@@ -38,7 +38,9 @@ static bool awaits_responses(const struct channel *source, uint32_t sink)
 static uint64_t published_mark(const struct channel *source, uint32_t sink)
 {
     const struct channel_data *data = source->runner->channels[sink]->data;
-    return awaits_responses(source, sink) ? outbox_end(data->connection->outbox) : data->published;
+    if (!awaits_responses(source, sink)) return data->published;
+    const struct outbox *outbox = data->connection->outbox;
+    return outbox->kept_end != 0 ? outbox->kept_end : outbox_end(outbox);
 }
 
 static uint64_t delivered_mark(const struct channel *source, uint32_t sink)
@@ -96,7 +98,7 @@ void channel_acknowledge_duplicate(struct channel *channel, uint64_t ack)
     const struct runner *runner = channel->runner;
     bool is_settled = channel->data->waiting_acks.length == 0;
     for (uint32_t i = 0; i < runner->channels_count; i++)
-        is_settled &= !must_wait_for(channel, i) || delivered_mark(channel, i) == published_mark(channel, i);
+        is_settled &= !must_wait_for(channel, i) || delivered_mark(channel, i) >= published_mark(channel, i);
     if (is_settled || runner->has_feed)
         channel->class->source->ack(channel->data->connection, ack);
     else
