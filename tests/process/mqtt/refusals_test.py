@@ -10,10 +10,10 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Sink
 from tests.harness.process import wait_until
 from tests.harness.sink_scene import SinkScene
-from tests.harness.strict_proxy import DISCONNECT, PUBACK, PUBLISH, PUBREC, StrictProxy
+from tests.harness.strict_proxy import DISCONNECT, PUBACK, PUBCOMP, PUBLISH, PUBREC, StrictProxy
 
 PUBREL, DUP = 6, 8
-UNSPECIFIED, NOT_WILLING, RECEIVE_MAXIMUM_EXCEEDED = 0x80, 0x83, 0x93
+UNSPECIFIED, NOT_WILLING, ID_NOT_FOUND, RECEIVE_MAXIMUM_EXCEEDED = 0x80, 0x83, 0x92, 0x93
 
 
 class Proxy(StrictProxy):
@@ -27,6 +27,8 @@ class Proxy(StrictProxy):
 
     def _respond(self, first, body, in_flight):
         qos = first >> 1 & 3
+        if first >> 4 == PUBREL and body[:2] not in self.unreleased:
+            return bytes([PUBCOMP << 4, 3, *body[:2], ID_NOT_FOUND])
         if first >> 4 == PUBREL:
             self.unreleased.discard(body[:2])
         if first >> 4 != PUBLISH or b'{"seq"' not in body:
@@ -51,14 +53,18 @@ class Scene(SinkScene):
         super().__init__(cluster)
         self.proxy, self.topic, self.received = Proxy(cluster.broker.port).open(), f"{self.name}/out", []
         sink = Sink(cluster.broker.port, [self.topic], client_id=f"{self.name}-sink")
-        sink.client.message_callback_add(self.topic, lambda _c, _d, m: self.received.append(json.loads(m.payload)["seq"]))
+        sink.client.message_callback_add(
+            self.topic, lambda _c, _d, m: self.received.append(json.loads(m.payload)["seq"])
+        )
         self.callback(self.proxy.cut)
         self.callback(sink.close)
 
     def run(self, qos, client="native", disconnects=False):
         """The pipeline is direct unless the QoS is 2. Its inputs and outputs share a connection."""
         self.proxy.disconnects = disconnects
-        self.put_connector(self.name, "mqtt", {"host": "127.0.0.1", "port": self.proxy.port, "client": client})
+        self.settings = {"feed": "none"} if qos < 2 else {}
+        params = {"host": "127.0.0.1", "port": self.proxy.port, "client": client, "inflight": 20}
+        self.put_connector(self.name, "mqtt", params)
         self.deploy_program(
             f'stream S = E.from({self.name}, topic: "{self.name}").emit(seq)'
             f'.to({self.name}, topic: "{self.topic}", qos: {qos}, retain: true, payload: {{seq: seq}})'
@@ -94,7 +100,7 @@ def scene(plant):
     [(1, "native", False), (2, "native", False), (0, "native", True), (2, "native", True), (1, "paho", False)],
 )
 def test_unwanted_outputs_among_good_ones_become_dead_letters(scene, qos, client, disconnects):
-    unwanted = {0, 1, 2, 9, 20, 21, 38}
+    unwanted = {0, 1, 2, 9, 19, 21, 38}
     scene.proxy.code_for = lambda seq: NOT_WILLING if seq in unwanted else 0
     scene.run(qos, client, disconnects)
     scene.send(range(40))

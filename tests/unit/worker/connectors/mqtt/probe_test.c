@@ -95,6 +95,8 @@ TEST(probe_validates_the_connack)
     CHECK_STR(run_probe(script.port, NULL, NULL), "");
     script_broker_set(&script, SCRIPT_BYTES, BYTES(0x20, 3, 0, 0x88, 0), false);
     CHECK(strstr(run_probe(script.port, NULL, NULL), ": broker unavailable") != NULL);
+    script_broker_set(&script, SCRIPT_BYTES, BYTES(0xe0, 1, 0xa0), false);
+    CHECK(strstr(run_probe(script.port, NULL, NULL), ": maximum connect time reached") != NULL);
     script_broker_set(&script, SCRIPT_BYTES, BYTES('H', 'T', 'T', 'P', '/', '1', '.', '1', ' ', '4', '0', '0'), false);
     CHECK(strstr(run_probe(script.port, NULL, NULL), ": protocol error") != NULL);
     script_broker_set(&script, SCRIPT_BYTES, BYTES(0x20), false);

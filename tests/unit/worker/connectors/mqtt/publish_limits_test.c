@@ -51,7 +51,7 @@ TEST(only_the_output_that_repeatedly_causes_disconnects_is_discarded)
     struct simulation s = {0};
     reconnect(&s);
     CHECK_INT(deliver(&s, "bad", 100, false, NULL), PUBLISH_LIMITS_DISCARD);
-    CHECK_INT(s.connections, 2 + PUBLISH_LIMITS_DISCONNECTS);
+    CHECK_INT(s.connections, 3 + PUBLISH_LIMITS_DISCONNECTS);
     CHECK(deliver(&s, "good", 100, true, NULL) != PUBLISH_LIMITS_DISCARD &&
           deliver(&s, "good", 100000, true, NULL) != PUBLISH_LIMITS_DISCARD);
     /* A smaller output is still tried, because the size may have been the cause. */
@@ -64,9 +64,11 @@ TEST(blocked_topic_is_retried_once_a_minute)
 {
     struct simulation s = {0};
     reconnect(&s);
-    for (unsigned i = 0; i < PUBLISH_LIMITS_BLOCKED_AFTER; i++)
+    for (unsigned i = 0; i < PUBLISH_LIMITS_BLOCKED_AFTER; i++) {
         CHECK_INT(deliver(&s, "bad", 100, false, NULL), PUBLISH_LIMITS_DISCARD);
-    CHECK_INT(s.connections, 2 + PUBLISH_LIMITS_DISCONNECTS + PUBLISH_LIMITS_BLOCKED_AFTER - 1);
+        CHECK(deliver(&s, "good", 100, true, NULL) != PUBLISH_LIMITS_DISCARD);
+    }
+    CHECK_INT(s.connections, 1 + PUBLISH_LIMITS_DISCONNECTS + 2 * PUBLISH_LIMITS_BLOCKED_AFTER);
     uint32_t connections = s.connections;
     for (int i = 0; i < 1000; i++) CHECK_INT(deliver(&s, "bad", 100, false, NULL), PUBLISH_LIMITS_DISCARD);
     CHECK_INT(s.connections, connections);
@@ -255,9 +257,32 @@ TEST(discard_without_a_reason_needs_an_old_connection_and_names_the_link)
     for (unsigned i = 0; i < PUBLISH_LIMITS_BLOCKED_AFTER; i++) {
         uint64_t start_ms = s.now_ms;
         CHECK_INT(deliver(&s, "bad", 100, false, NULL), PUBLISH_LIMITS_DISCARD);
-        CHECK_INT((s.now_ms - start_ms) / 1000, 5);
+        CHECK(s.now_ms - start_ms > PUBLISH_LIMITS_PROVEN_MS && s.now_ms - start_ms < 7000);
         CHECK(strstr(s.publish_limits.reason, "or the link is unstable") != NULL);
     }
+}
+TEST(unsent_outputs_survive_a_link_that_passes_no_output)
+{
+    struct simulation s = {0};
+    reconnect(&s);
+    for (unsigned i = 0; i < 2 * PUBLISH_LIMITS_BLOCKED_AFTER; i++)
+        CHECK_INT(deliver(&s, "t", 100, false, NULL), PUBLISH_LIMITS_DISCARD);
+    CHECK(deliver(&s, "t", 100, true, NULL) != PUBLISH_LIMITS_DISCARD);
+}
+TEST(reset_during_the_test_on_an_old_connection_discards_nothing)
+{
+    struct simulation s = {0};
+    struct outbox_item item = item_of("t", 1);
+    for (bool was_late = false; !was_late;) {
+        reconnect(&s);
+        while (check_output(&s, "t") == PUBLISH_LIMITS_WAIT)
+            s.now_ms = publish_limits_wake_ms(&s.publish_limits, s.now_ms);
+        was_late = s.now_ms - s.publish_limits.up_ms >= PUBLISH_LIMITS_PROVEN_MS;
+        publish_limits_on_sent(&s.publish_limits, &item, 100, s.connections > 1, s.now_ms);
+        (void)publish_limits_on_disconnect(&s.publish_limits, NULL, ++s.now_ms);
+    }
+    reconnect(&s);
+    CHECK(deliver(&s, "t", 100, true, NULL) != PUBLISH_LIMITS_DISCARD);
 }
 TEST(client_keeps_up_with_many_refused_topics)
 {
@@ -269,6 +294,7 @@ TEST(client_keeps_up_with_many_refused_topics)
         (void)snprintf(topic, sizeof topic, "bad/%u", (unsigned)(s.position % 20));
         if (s.now_ms < due_ms) s.now_ms = due_ms;
         CHECK_INT(deliver(&s, topic, 100, false, NULL), PUBLISH_LIMITS_DISCARD);
+        CHECK(deliver(&s, "good", 100, true, NULL) != PUBLISH_LIMITS_DISCARD);
     }
     CHECK(s.now_ms < due_ms + 20000);
 }

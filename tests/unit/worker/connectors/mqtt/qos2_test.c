@@ -162,3 +162,14 @@ TEST(wide_window_is_released_and_recovered_in_order_after_the_narrow_one)
     qos2_free(&first);
     qos2_free(&next);
 }
+TEST(limit_on_unreleased_outputs_is_halved_and_recovers_slowly)
+{
+    struct qos2 qos2 = {.quota = 32};
+    CHECK_INT(qos2_unreleased_max(&qos2, 5), QOS2_UNRELEASED_MAX);
+    qos2_on_exceeded(&qos2, 5);
+    CHECK_INT(qos2_unreleased_max(&qos2, 5), 16);
+    for (int i = 0; i < 8; i++) qos2_on_exceeded(&qos2, 5);
+    CHECK_INT(qos2_unreleased_max(&qos2, 5), 1);
+    CHECK_INT(qos2_unreleased_max(&qos2, 5 + 3 * QOS2_REGAIN_MS), 4);
+    CHECK_INT(qos2_unreleased_max(&qos2, 1000 * QOS2_REGAIN_MS), QOS2_UNRELEASED_MAX);
+}
