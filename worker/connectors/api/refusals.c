@@ -4,28 +4,25 @@
 #include "common/base/mem.h"
 
 #define STRIKES_MAX 5u
-#define STRIKES_AFTER_PREVIEW 3u /* The output has already been refused for seconds. */
+#define STRIKES_AFTER_SCAN 3u /* The output has already been refused for seconds. */
 #define STRIKE_MS 1000u /* The pause between strikes. */
 #define RETRY_MS 200u /* The pause after a refusal that is no strike. */
-/* For this long after a dead letter, one strike suffices and previews start at once. Otherwise, regular malformed
+/* For this long after a dead letter, one strike suffices and a scan starts at once. Otherwise, regular malformed
  * outputs would each block their key for seconds, and the queue would grow without end. */
 #define SELECTIVE_MS 60000u
-/* A single acceptance during an outage must not discard a backlog. A preview that has skipped outputs discards none. */
-#define UNCONFIRMED_DEAD_LETTERS_MAX 16u
+#define SELECTIVE_SCANS 128u
+#define ERRATIC_MS 10000u /* For this long after the peer has accepted a refused output, it is never selective. */
 #define OUTAGE_REFUSALS 16u
 #define OUTAGE_MS 1000u
-/* The pause between rounds of previews doubles within these bounds. A peer that recovers during a round receives one
- * output out of order, so rounds are short and rare. */
+/* The pause between rounds of previews doubles within these bounds. Each round scans from the oldest output. */
 #define ROUND_PAUSE_MIN_MS 2000u
 #define ROUND_PAUSE_MAX_MS 30000u
-#define ROUND_SCANS 8u
-#define NEWEST_AFTER_MS 10000u /* The newest output is the last resort, because it probably overtakes good ones. */
-
-bool refusals_is_singled_out(const struct refusals *all, uint64_t rank)
-{
-    return rank < all->witness.rank &&
-           (all->witness.is_confirmed || all->witness.dead_letters < UNCONFIRMED_DEAD_LETTERS_MAX);
-}
+#define PAUSE_PER_SCAN_MS 125u /* Limits the average rate of previews during an outage. */
+/* A peer that recovers during a scan receives one output out of order. A scan beyond SCANS_MIN outputs therefore takes
+ * only this fraction of the pause. */
+#define SCAN_TIME_DIVISOR 20u
+#define SCANS_MIN 4u
+#define NEWEST_AFTER_MS 15000u /* The newest output is the last resort, because it probably overtakes good ones. */
 
 bool refusals_is_due(const struct refusals *all, struct refusals_output output, uint64_t now_ms)
 {
@@ -41,127 +38,144 @@ bool refusals_is_outage(const struct refusals *all, uint64_t now_ms)
 
 /* ---- Acceptances ---- */
 
-/* The peer's refusals have turned out to be temporary. Only the keys that were blamed for a dead letter stay marked. */
-static void restart(struct refusals *all)
+/* A key that was blamed stays so, but needs new evidence. */
+static void void_evidence(struct refusals *all, uint64_t now_ms)
 {
     for (struct refusal *refusal = all->by_key; refusal < all->by_key + REFUSALS_KEYS; refusal++)
-        *refusal = (struct refusal){.strikes = refusal->strikes >= STRIKES_MAX ? STRIKES_MAX : 0};
-    all->witness = (struct refusals_witness){0};
-    all->selective_until_ms = 0;
+        *refusal = (struct refusal){.blamed_rank = refusal->blamed_rank != 0};
+    all->accepted_rank = all->accused_rank = all->streak.scanned_rank = all->selective_until_ms = 0;
+    all->erratic_until_ms = now_ms + ERRATIC_MS;
 }
 
-static void add_witness(struct refusals *all, struct refusals_output output, uint64_t request)
+static void forget_later_previews(struct refusals *all, struct refusals_output output)
 {
-    struct refusals_witness *witness = &all->witness;
-    all->streak = (struct refusals_streak){0};
     for (uint32_t i = 0; i < all->previews_count && i < REFUSALS_PREVIEWS_MAX; i++)
         if (all->previews[i].output.key == output.key && all->previews[i].output.rank > output.rank)
             all->previews[i].output.rank = 0;
-    if (request < all->suspect_request) return;
-    witness->is_confirmed |= witness->rank > 0 && request != witness->request;
-    if (output.rank < witness->rank) return;
-    witness->rank = output.rank;
-    witness->request = request;
 }
 
-void refusals_on_accepted(struct refusals *all, struct refusals_output output, uint64_t request)
+static void single_out_before(struct refusals *all, uint64_t rank, uint64_t request)
 {
-    if (refusals_of(all, output.key).rank == output.rank) restart(all);
-    if (output.rank < all->witness.covered_rank) all->witness.covered_rank = output.rank;
-    add_witness(all, output, request);
-    if (all->by_key != NULL) all->by_key[output.key] = (struct refusal){0};
+    uint64_t scanned_rank = all->streak.scanned_rank < rank ? all->streak.scanned_rank : rank - 1;
+    all->streak = (struct refusals_streak){0};
+    if (request < all->suspect_request) return;
+    if (rank > all->accepted_rank) all->accepted_rank = rank;
+    if (scanned_rank > all->accused_rank) all->accused_rank = scanned_rank;
+}
+
+void refusals_on_accepted(struct refusals *all, struct refusals_output output, uint64_t request, uint64_t now_ms)
+{
+    if (all->by_key == NULL) {
+        all->streak = (struct refusals_streak){0};
+        return;
+    }
+    if (all->by_key[output.key].rank == output.rank || output.rank <= all->accused_rank) void_evidence(all, now_ms);
+    all->by_key[output.key] = (struct refusal){0};
+    forget_later_previews(all, output);
+    single_out_before(all, output.rank, request);
 }
 
 /* ---- Refusals ---- */
 
-static void add_suspect(struct refusals *all, uint64_t request)
+/* A first refusal may be the start of an outage, so earlier acceptances prove nothing about it. */
+static void on_first_refusal(struct refusals *all, uint64_t request)
 {
     if (request > all->suspect_request) all->suspect_request = request;
-    if (request > all->witness.request) all->witness = (struct refusals_witness){0};
+    all->accepted_rank = 0;
 }
 
-static void extend_streak(struct refusals *all, uint64_t now_ms)
+static void extend_streak(struct refusals *all, bool is_selective, uint64_t now_ms)
 {
     struct refusals_streak *streak = &all->streak;
-    bool is_selective = now_ms < all->selective_until_ms;
-    if (streak->count == 0)
-        *streak = (struct refusals_streak){.scanned_rank = all->witness.covered_rank,
-                                           .since_ms = now_ms,
-                                           .next_round_ms = now_ms + ROUND_PAUSE_MIN_MS,
-                                           .scans = is_selective ? OUTAGE_REFUSALS : 0,
-                                           .wants_next = is_selective};
-    streak->count++;
-    if (now_ms < streak->next_round_ms) return;
-    uint64_t age_ms = now_ms - streak->since_ms;
-    streak->next_round_ms = now_ms + (age_ms < ROUND_PAUSE_MAX_MS ? age_ms : ROUND_PAUSE_MAX_MS);
-    streak->scans = ROUND_SCANS;
-    streak->wants_next = true;
-    streak->wants_newest = age_ms >= NEWEST_AFTER_MS;
+    if (streak->count++ == 0) {
+        streak->since_ms = streak->round_ms = now_ms;
+        streak->scans_max = is_selective ? SELECTIVE_SCANS : 0;
+        streak->scan_until_ms = UINT64_MAX;
+    }
+    uint64_t pause_ms = now_ms - streak->round_ms;
+    if (pause_ms > ROUND_PAUSE_MAX_MS) pause_ms = ROUND_PAUSE_MAX_MS;
+    if (pause_ms < ROUND_PAUSE_MIN_MS ||
+        (pause_ms < ROUND_PAUSE_MAX_MS && pause_ms < streak->round_ms - streak->since_ms))
+        return;
+    streak->round_ms = now_ms;
+    streak->scans = 0;
+    streak->scans_max = (uint32_t)(pause_ms / PAUSE_PER_SCAN_MS);
+    streak->scan_until_ms = now_ms + pause_ms / SCAN_TIME_DIVISOR;
+    streak->wants_scout = true;
+    if (!streak->has_scouted) streak->scanned_rank = 0;
 }
 
-bool refusals_on_refused(struct refusals *all, struct refusals_output output, uint64_t request, bool blames_key,
+bool refusals_on_refused(struct refusals *all, struct refusals_output output, uint64_t request, enum refusal_kind kind,
                          uint64_t now_ms)
 {
     if (all->by_key == NULL) all->by_key = mem_zalloc_array(REFUSALS_KEYS, sizeof *all->by_key);
     struct refusal *refusal = &all->by_key[output.key];
-    bool is_new = output.rank != refusal->rank && output.rank >= refusal->covered_rank &&
-                  output.rank >= all->witness.covered_rank;
-    if (output.rank != refusal->rank && !(blames_key && refusal->strikes >= STRIKES_MAX)) refusal->strikes = 0;
-    refusal->rank = output.rank;
+    if (kind != REFUSAL_OF_KEY) refusal->blamed_rank = 0;
+    bool is_selective = kind == REFUSAL_OF_KEY ? refusal->blamed_rank != 0
+                                               : kind == REFUSAL_OF_EXPIRING || now_ms < all->selective_until_ms;
+    if (output.rank != refusal->rank) {
+        if (output.rank > all->accused_rank && output.rank >= refusal->blamed_rank) on_first_refusal(all, request);
+        *refusal = (struct refusal){.rank = output.rank, .blamed_rank = refusal->blamed_rank};
+    }
     refusal->request = request;
-    if (is_new) add_suspect(all, request);
-    if (!refusals_is_singled_out(all, output.rank)) extend_streak(all, now_ms);
+    bool is_strike = refusals_is_singled_out(all, output.rank);
+    if (!is_strike) extend_streak(all, is_selective, now_ms);
     if (!refusals_is_due(all, output, now_ms)) return false;
-    bool is_strike = !is_new && refusals_is_singled_out(all, output.rank);
     refusal->retry_at_ms = now_ms + (is_strike ? STRIKE_MS : RETRY_MS);
-    if (!is_strike || (++refusal->strikes < STRIKES_MAX && (blames_key || now_ms >= all->selective_until_ms)))
-        return false;
+    refusal->strikes += is_strike;
+    uint32_t strikes_max = is_selective ? 1 : output.rank <= all->accused_rank ? STRIKES_AFTER_SCAN : STRIKES_MAX;
+    if (!is_strike || refusal->strikes < strikes_max) return false;
     refusal->retry_at_ms = 0;
-    refusal->covered_rank = all->witness.rank;
-    all->witness.dead_letters++;
     all->streak = (struct refusals_streak){0};
-    if (!blames_key) all->selective_until_ms = now_ms + SELECTIVE_MS;
+    if (kind == REFUSAL_OF_KEY)
+        refusal->blamed_rank = all->accepted_rank;
+    else if (now_ms >= all->erratic_until_ms)
+        all->selective_until_ms = now_ms + SELECTIVE_MS;
     return true;
+}
+
+void refusals_on_batch_refused(struct refusals *all, uint64_t now_ms)
+{
+    extend_streak(all, now_ms < all->selective_until_ms, now_ms);
 }
 
 /* ---- Previews ---- */
 
-uint64_t refusals_choose_preview(struct refusals *all, struct refusals_choices choices)
+uint64_t refusals_choose_preview(struct refusals *all, struct refusals_choices choices, uint64_t now_ms)
 {
     struct refusals_streak *streak = &all->streak;
-    if (streak->wants_next && choices.next != 0) {
-        streak->wants_next = false;
-        if (choices.next > streak->scanned_rank) streak->scanned_rank = choices.next;
-        return choices.next;
+    bool may_scan = streak->scans < streak->scans_max && (streak->scans < SCANS_MIN || now_ms < streak->scan_until_ms);
+    if (choices.unscanned == 0) {
+        streak->scans = 0; /* The scan has caught up, so it continues with new outputs. */
+    } else if (may_scan || streak->has_scouted) {
+        streak->scans++;
+        streak->scout_rank = 0;
+        return choices.unscanned;
     }
-    if (streak->scans > 0 && choices.unscanned != 0) {
-        streak->scans--;
-        return streak->scanned_rank = choices.unscanned;
-    }
-    if (!streak->wants_newest) return 0;
-    streak->wants_newest = false;
-    return choices.newest;
+    uint64_t rank = choices.corrected;
+    if (rank == 0 && (streak->has_scouted || now_ms - streak->since_ms >= NEWEST_AFTER_MS)) rank = choices.newest;
+    if (!streak->wants_scout || rank <= streak->scanned_rank) return 0;
+    streak->wants_scout = false;
+    streak->scout_rank = rank == choices.unscanned ? 0 : rank;
+    return rank;
 }
 
-void refusals_on_preview_accepted(struct refusals *all, struct refusals_preview preview, uint64_t request,
-                                  bool is_after_edit)
+void refusals_on_preview_accepted(struct refusals *all, struct refusals_preview preview, uint64_t request)
 {
-    bool has_skipped = preview.output.rank > all->streak.scanned_rank;
-    add_witness(all, preview.output, request);
-    if (has_skipped) all->witness.dead_letters = UNCONFIRMED_DEAD_LETTERS_MAX;
-    all->witness.covered_rank = all->witness.rank;
-    all->witness.is_confirmed |= is_after_edit;
+    forget_later_previews(all, preview.output);
     all->previews[all->previews_count++ % REFUSALS_PREVIEWS_MAX] = preview;
-    if (all->by_key == NULL) return;
-    struct refusal *refusal = &all->by_key[preview.output.key];
-    refusal->retry_at_ms = 0;
-    if (refusal->strikes < STRIKES_MAX - STRIKES_AFTER_PREVIEW) refusal->strikes = STRIKES_MAX - STRIKES_AFTER_PREVIEW;
+    if (preview.output.rank == all->streak.scout_rank && !all->streak.has_scouted) {
+        all->streak.has_scouted = true;
+        return;
+    }
+    if (preview.output.rank != all->streak.scout_rank) all->streak.scanned_rank = preview.output.rank - 1;
+    single_out_before(all, preview.output.rank, request);
 }
 
-void refusals_on_inconclusive(struct refusals *all, uint64_t rank, uint64_t request, uint64_t now_ms)
+void refusals_on_preview_refused(struct refusals *all, uint64_t rank, uint64_t request)
 {
-    if (rank > all->witness.rank) add_suspect(all, request);
-    extend_streak(all, now_ms);
+    if (rank > all->accused_rank) on_first_refusal(all, request);
+    if (rank != all->streak.scout_rank && rank > all->streak.scanned_rank) all->streak.scanned_rank = rank;
 }
 
 bool refusals_was_previewed(const struct refusals *all, uint64_t rank, uint64_t identity)

@@ -220,33 +220,37 @@ static bool may_preview(const struct batcher *batcher, struct batch_member membe
     return !batcher->is_held[member.key] && (!only_without_key || member.key == BATCHER_NO_KEY);
 }
 
-/* A scan skips to the newest series, because an edit has probably corrected the outputs. */
+/* An edit starts a new series of outputs. If only an accepted scout is left, it is repeated. */
 static struct refusals_choices find_previews(const struct batcher *batcher, bool only_without_key)
 {
+    const struct refusals_streak *streak = &batcher->refusals.streak;
+    const struct batch *candidates = &batcher->candidates;
     struct refusals_choices choices = {0};
-    bool follows_refusal = false;
-    for (uint32_t i = 0; i < batcher->candidates.count; i++) {
-        struct batch_member member = batcher->candidates.members[i];
-        bool was_refused = refusals_of(&batcher->refusals, member.key).rank == member.rank;
-        follows_refusal |= was_refused;
-        if (was_refused || !follows_refusal || !may_preview(batcher, member, only_without_key) ||
-            batcher_was_previewed(batcher, member))
+    for (const struct batch_member *at = candidates->members; at < candidates->members + candidates->count; at++) {
+        if (batcher->is_held[at->key]) break;
+        if (at->rank <= streak->scanned_rank || refusals_of(&batcher->refusals, at->key).rank == at->rank ||
+            !may_preview(batcher, *at, only_without_key))
             continue;
-        if (choices.next == 0) choices.next = member.rank;
-        if (choices.unscanned == 0 && member.rank > batcher->refusals.streak.scanned_rank &&
-            member.rank >= batcher->series_rank)
-            choices.unscanned = member.rank;
-        choices.newest = member.rank;
+        bool was_previewed = batcher_was_previewed(batcher, *at);
+        if (!was_previewed || streak->has_scouted) choices.newest = at->rank;
+        if (was_previewed) continue;
+        if (choices.unscanned == 0) choices.unscanned = at->rank;
+        if (choices.corrected == 0 && at->rank >= batcher->series_rank &&
+            batcher->series_rank > candidates->members->rank)
+            choices.corrected = at->rank;
     }
     return choices;
 }
 
 bool batcher_preview(struct batcher *batcher, struct batch *batch, const struct connection_publication *newest,
-                     bool only_without_key)
+                     bool only_without_key, uint64_t now_ms)
 {
     struct refusals_choices choices = find_previews(batcher, only_without_key);
-    if (newest != NULL && newest->number > batcher->last_rank) choices.newest = newest->number;
-    uint64_t rank = refusals_choose_preview(&batcher->refusals, choices);
+    if (newest != NULL && newest->number > batcher->last_rank) {
+        choices.newest = newest->number;
+        if (choices.corrected == 0 && newest->id.series != batcher->series) choices.corrected = newest->number;
+    }
+    uint64_t rank = refusals_choose_preview(&batcher->refusals, choices, now_ms);
     const struct batch_member *candidate = batcher->candidates.members;
     struct outbox_item item;
     if (rank == 0) return false;
@@ -273,13 +277,10 @@ bool batcher_preview(struct batcher *batcher, struct batch *batch, const struct 
 
 void batcher_on_preview_accepted(struct batcher *batcher, struct batch *batch, uint64_t request)
 {
-    struct outbox_item item, oldest;
+    struct outbox_item item;
     outbox_get(&batch->preview, 0, &item);
-    oldest = item;
-    if (batcher->candidates.count > 0) outbox_get(batcher->outbox, batcher->candidates.members[0].position, &oldest);
-    refusals_on_preview_accepted(&batcher->refusals,
-                                 (struct refusals_preview){batch_output(batch->members[0]), item.output_id.count},
-                                 request, item.output_id.series != oldest.output_id.series);
+    refusals_on_preview_accepted(
+        &batcher->refusals, (struct refusals_preview){batch_output(batch->members[0]), item.output_id.count}, request);
     empty(batcher, batch);
 }
 

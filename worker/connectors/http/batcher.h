@@ -64,7 +64,7 @@ bool batcher_fill(struct batcher *batcher, struct batch *batch, uint64_t now_ms)
 bool batcher_pick(struct batcher *batcher, struct batch *batch, uint64_t since);
 /* Selects a preview, if one is due. `newest` is NULL or a result of connection_events.peek_newest. */
 bool batcher_preview(struct batcher *batcher, struct batch *batch, const struct connection_publication *newest,
-                     bool only_without_key);
+                     bool only_without_key, uint64_t now_ms);
 void batcher_on_preview_accepted(struct batcher *batcher, struct batch *batch, uint64_t request); /* Empties it. */
 bool batcher_was_previewed(const struct batcher *batcher, struct batch_member member);
 void batcher_put_back(struct batcher *batcher, struct batch *batch); /* Its unsettled members become candidates. */

@@ -208,7 +208,7 @@ static void on_delivered(struct http_sink *sink, struct sink_request *request)
         return;
     }
     for (const struct batch_member *at = batch->members + batch->from; at < batch->members + batch->to; at++) {
-        refusals_on_accepted(&sink->batcher.refusals, batch_output(*at), request->number);
+        refusals_on_accepted(&sink->batcher.refusals, batch_output(*at), request->number, now_ms(sink));
         sink_queue_deliver(&sink->queue, at->position);
     }
     batcher_finish_part(&sink->batcher, batch);
@@ -267,9 +267,10 @@ static bool select_preview(struct http_sink *sink, struct batch *batch, enum req
 {
     const struct connection_options *options = &sink->queue.base.options;
     struct connection_publication newest;
-    bool has_newest = sink->batcher.refusals.streak.wants_newest && options->events->peek_newest != NULL &&
+    bool has_newest = sink->batcher.refusals.streak.wants_scout && options->events->peek_newest != NULL &&
                       options->events->peek_newest(options->self, &newest);
-    return batcher_preview(&sink->batcher, batch, has_newest ? &newest : NULL, outcome == REQUEST_FORBIDDEN);
+    return batcher_preview(&sink->batcher, batch, has_newest ? &newest : NULL, outcome == REQUEST_FORBIDDEN,
+                           now_ms(sink));
 }
 
 /* Continues after a refusal, with a preview only if no output can be sent in order. Returns false if the connection or
@@ -277,15 +278,26 @@ static bool select_preview(struct http_sink *sink, struct batch *batch, enum req
 static bool try_other_output(struct http_sink *sink, struct sink_request *request, enum request_outcome outcome)
 {
     struct batcher *batcher = &sink->batcher;
-    bool is_up = sink->phase == HTTP_UP;
-    if (is_up ? refusals_is_outage(&batcher->refusals, now_ms(sink)) : sink->phase != HTTP_CONNECTING) return false;
+    bool is_up = sink->phase == HTTP_UP, may_stay_up = is_up && !refusals_is_outage(&batcher->refusals, now_ms(sink));
+    if (!is_up && sink->phase != HTTP_CONNECTING) return false;
     batcher_gather(batcher);
-    bool has_output = is_up ? batcher_fill(batcher, &request->batch, now_ms(sink))
+    bool has_output = is_up ? may_stay_up && batcher_fill(batcher, &request->batch, now_ms(sink))
                             : batcher->refusals.requests - sink->requests_before < PICKS_MAX &&
                                   batcher_pick(batcher, &request->batch, sink->requests_before);
-    if (!has_output && (sink->transfers.running > 0 || !select_preview(sink, &request->batch, outcome))) return is_up;
+    if (!has_output && (sink->transfers.running > 0 || !select_preview(sink, &request->batch, outcome)))
+        return may_stay_up;
     start(sink, request);
     return true;
+}
+
+static enum refusal_kind refusal_kind(const struct http_sink *sink, struct batch_member member,
+                                      enum request_outcome outcome)
+{
+    struct outbox_item item;
+    outbox_get(&sink->queue.outbox, member.position, &item);
+    if (outcome == REQUEST_FORBIDDEN && member.key != BATCHER_NO_KEY && member.is_ordered) return REFUSAL_OF_KEY;
+    return item.expires_at_ms != 0 && outbox_item_expiry_s(&item) <= REFUSALS_EXPIRING_S ? REFUSAL_OF_EXPIRING
+                                                                                         : REFUSAL_OF_CONTENT;
 }
 
 /* Returns true if the output has become a dead letter. */
@@ -295,17 +307,17 @@ static bool on_ambiguous(struct http_sink *sink, struct sink_request *request, s
     struct refusals *refusals = &sink->batcher.refusals;
     struct batch *batch = &request->batch;
     struct batch_member member = batch->members[batch->from];
-    bool blames_key = result.outcome == REQUEST_FORBIDDEN && member.key != BATCHER_NO_KEY && member.is_ordered;
     bool is_preview = batch_is_preview(batch);
     request->is_retry = false;
     if (batch->to - batch->from > 1) {
-        refusals_on_inconclusive(refusals, 0, request->number, now_ms(sink));
+        refusals_on_batch_refused(refusals, now_ms(sink));
         batch_split_part(batch);
         return false;
     }
     if (is_preview) {
-        refusals_on_inconclusive(refusals, member.rank, request->number, now_ms(sink));
-    } else if (refusals_on_refused(refusals, batch_output(member), request->number, blames_key, now_ms(sink))) {
+        refusals_on_preview_refused(refusals, member.rank, request->number);
+    } else if (refusals_on_refused(refusals, batch_output(member), request->number,
+                                   refusal_kind(sink, member, result.outcome), now_ms(sink))) {
         on_rejected(sink, batch, reason);
         return true;
     }

@@ -52,18 +52,17 @@ static bool is_pending(const struct outbox *outbox, uint64_t rank)
     return rank > outbox->base + outbox->head && record_should_send(record_at(outbox, rank - 1 - outbox->base));
 }
 
-static uint64_t choose_preview(struct throttle *throttle, const struct outbox *outbox, uint32_t span)
+static uint64_t choose_preview(struct throttle *throttle, const struct outbox *outbox, uint32_t span, uint64_t now_ms)
 {
     struct refusals_choices choices = {0};
     for (size_t at = outbox->head; at < outbox->end && span > 0; at += record_at(outbox, at)->length, span--) {
         uint64_t rank = outbox->base + at + 1;
         if (rank <= suspect_rank(throttle) || !is_pending(outbox, rank) || throttle_was_previewed(throttle, rank - 1))
             continue;
-        if (choices.next == 0) choices.next = rank;
         if (choices.unscanned == 0 && rank > throttle->refusals.streak.scanned_rank) choices.unscanned = rank;
         choices.newest = rank;
     }
-    return refusals_choose_preview(&throttle->refusals, choices);
+    return refusals_choose_preview(&throttle->refusals, choices, now_ms);
 }
 
 static bool on_ambiguous(struct throttle *throttle, const struct outbox *outbox, uint64_t position, uint32_t span,
@@ -72,13 +71,15 @@ static bool on_ambiguous(struct throttle *throttle, const struct outbox *outbox,
     struct refusals *refusals = &throttle->refusals;
     struct refusals_output output = {position + 1, KEY_IN_TURN};
     uint64_t request = ++refusals->requests;
-    if (output.rank == throttle->preview) {
-        refusals_on_inconclusive(refusals, output.rank, request, now_ms);
-    } else if (throttle->refused == 0 && refusals_on_refused(refusals, output, request, false, now_ms)) {
+    bool is_oldest = output.rank != throttle->preview && throttle->refused == 0;
+    if (is_oldest && refusals_on_refused(refusals, output, request, REFUSAL_OF_CONTENT, now_ms)) {
         throttle->refusing_since_ms = throttle->resume_ms = 0;
         throttle->window = throttle->disconnects ? 1 : 0; /* The refusal was no sign of an overload. */
         return true;
     }
+    /* The broker responds in order, so the outputs in flight amount to a scan. */
+    if (!refusals_is_singled_out(refusals, output.rank) || !is_oldest)
+        refusals_on_preview_refused(refusals, output.rank, request);
     throttle_on_refused(throttle, now_ms);
     throttle->window = 1;
     uint64_t retry_at_ms = refusals_of(refusals, KEY_IN_TURN).retry_at_ms;
@@ -86,7 +87,7 @@ static bool on_ambiguous(struct throttle *throttle, const struct outbox *outbox,
     if (!refusals_is_due(refusals, (struct refusals_output){suspect_rank(throttle), KEY_IN_TURN}, throttle->resume_ms))
         throttle->resume_ms = retry_at_ms;
     throttle->preview =
-        outbox->sent == throttle->refused && !is_singled_out ? choose_preview(throttle, outbox, span) : 0;
+        outbox->sent == throttle->refused && !is_singled_out ? choose_preview(throttle, outbox, span, now_ms) : 0;
     return false;
 }
 
@@ -119,12 +120,12 @@ bool throttle_on_delivered(struct throttle *throttle, struct outbox *outbox, uin
     bool is_preview = output.rank == throttle->preview, is_overtaking = throttle->refused > 0;
     throttle_on_accepted(throttle, now_ms);
     if (is_preview) {
-        refusals_on_preview_accepted(refusals, (struct refusals_preview){output, 0}, ++refusals->requests, false);
+        refusals_on_preview_accepted(refusals, (struct refusals_preview){output, 0}, ++refusals->requests);
         throttle->preview = 0;
         if (output.rank > throttle->last_previewed) throttle->last_previewed = output.rank;
     } else if (UNLIKELY(refusals->by_key != NULL)) {
         if (is_overtaking) output.key = KEY_OVERTAKING;
-        refusals_on_accepted(refusals, output, ++refusals->requests);
+        refusals_on_accepted(refusals, output, ++refusals->requests, now_ms);
     }
     if (LIKELY(!is_overtaking)) return true;
     if (is_pending(outbox, suspect_rank(throttle)) &&
