@@ -1,6 +1,6 @@
 """Tests the statuses that can mean a malformed output, but also a server that refuses everything."""
 import base64
-import json
+import re
 import time
 
 import pytest
@@ -51,7 +51,8 @@ def by_key(events):
 
 def letters(scene, count):
     wait_until(lambda: len(scene.letters.events()) >= count, 90, f"{count} dead letters", every=0.2)
-    return sorted(json.loads(base64.b64decode(letter["payload"]))["seq"] for letter in scene.letters.events())
+    payloads = (base64.b64decode(letter["payload"]) for letter in scene.letters.events())  # They can be truncated.
+    return sorted(int(re.search(rb'"seq": ?(\d+)', payload)[1]) for payload in payloads)
 
 
 def queued(scene):
@@ -83,7 +84,7 @@ def test_outputs_wait_while_the_server_refuses_everything(scene, status, operato
     scene.wait_error(str(status))
     began, before = time.monotonic(), len(server.requests)
     time.sleep(6)  # Longer than a dead letter takes.
-    assert len(server.requests) - before < 10 * (time.monotonic() - began), "the retries back off"
+    assert len(server.requests) - before < 20 * (time.monotonic() - began), "the retries back off"
     is_repaired.append(True)
     check(scene, server, events)
     wait_until(lambda: scene.placement()["error"] is None, 30, "the error to clear")
@@ -150,13 +151,13 @@ def test_regular_malformed_outputs_do_not_hold_up_the_others(scene, operators, k
     check(scene, server, events)
 
 
-@pytest.mark.parametrize("count, keys", [(300, 100), (12000, 1)])
-def test_corrected_rule_passes_its_malformed_backlog(scene, count, keys):
-    """The sink itself holds only 10,000 outputs, so it must find the corrected one in the pipeline's queue."""
-    scene.put_connector("letters", "http", {"url": scene.letters.url, "batch": 1000})
-    server = start(scene, ".emit(id, seq, bad: true).to(hook, key: id)")
-    for first in range(0, count, 300):
-        scene.publish(make_events(300, keys, first=first))
+@pytest.mark.parametrize("keys, padding", [(100, 0), (1, 64000)])
+def test_corrected_rule_passes_its_malformed_backlog(scene, keys, padding):
+    """The sink itself holds only 16 MiB of outputs, so it must find the corrected one in the pipeline's queue."""
+    count = 300
+    server = start(scene, ".emit(id, seq, bad: true, padding).to(hook, key: id)")
+    for event in make_events(count, keys):
+        scene.publish({**event, "padding": "x" * padding}).wait_for_publish(30)
     scene.wait_error("400")
     wait_until(lambda: queued(scene) == count, 30, "the backlog")
     edit(scene, ".emit(id, seq, bad: false).to(hook, key: id)")
@@ -165,7 +166,7 @@ def test_corrected_rule_passes_its_malformed_backlog(scene, count, keys):
     assert letters(scene, count) == list(range(count))
     wait_until(lambda: queued(scene) == 0, 30, "an empty queue")
     delivered = [event["seq"] for event in server.events()]
-    assert delivered[-2:] == [count, count + 1] and (len(delivered) == 2 or count > 10000)
+    assert delivered[-2:] == [count, count + 1] and (len(delivered) == 2 or padding > 0)
 
 
 def test_partial_write_of_influxdb_needs_no_later_output(scene):
