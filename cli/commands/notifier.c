@@ -369,7 +369,12 @@ bool notifier_send_once(struct client *client, const struct notifier_urls *urls,
     check(&n.notices, client, d);
     send_message(&n);
     bool is_accepted = await_response(&n, &n.notify);
-    if (notices_has_critical(&n.notices, 0)) return is_accepted;
+    if (notices_has_critical(&n.notices, 0)) {
+        if (n.heartbeat.url != NULL)
+            fprintf(stderr, "The URL of %s was not tested, because a critical finding stops the heartbeat.\n",
+                    n.heartbeat.flag);
+        return is_accepted;
+    }
     request(&n, &n.heartbeat, NULL);
     return await_response(&n, &n.heartbeat) && is_accepted;
 }

@@ -9,8 +9,8 @@
  * - A message also lists the findings that are not confirmed yet, so that one fault causes one message.
  * - The end of a finding waits up to five minutes for the end of those that began with it or later, so that one
  *   recovery causes one message.
- * - A message that is too long first loses the causes and fixes of its later findings. Findings that still do not fit
- *   remain unsent, so a later message has them.
+ * - A message that is too long first loses reminders, then other news, and new critical findings last. Each group loses
+ *   its causes and fixes before its findings. Findings that do not fit remain unsent, so a later message has them.
  * - Messages are five minutes apart, unless a critical finding is new. */
 #pragma once
 

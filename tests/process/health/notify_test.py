@@ -213,7 +213,9 @@ def test_a_start_with_a_dead_broker_sends_no_heartbeat(tmp_path, broker, receive
         site = stack.push(RunProcess(tmp_path, "site", env=receiver.fast_env()))
         site.start()  # The site is not ready while its rules wait for the broker.
         wait_conditions(site.api, {("a", "connector_down"), ("b", "connector_down")})
-        assert " is failing" in receiver.next_message() and receiver.heartbeats() == 0
+        assert " is failing" in receiver.next_message()
+        done = perun(None, "doctor", "--server", site.url, "--heartbeat", "env:PERUN_HEARTBEAT", variables=receiver.env)
+        assert "was not tested, because a critical finding" in done.stderr and receiver.heartbeats() == 0
         broker.start()
         receiver.wait_heartbeats(1)
 

@@ -467,3 +467,28 @@ TEST(findings_and_recoveries_that_do_not_fit_follow_in_later_messages)
     }
     CHECK(play.attempts > 2 && play.attempts <= 12);
 }
+
+TEST(new_critical_findings_keep_their_details_before_all_others)
+{
+    for (int is_known = 0; is_known < 2; is_known++) {
+        OWNED(notices) notices = {0};
+        OWNED(text_builder) message = {0};
+        char kind[100], detail[200];
+        for (int step = 0; step <= 60; step++) {
+            uint64_t now_ms = START_MS + (uint64_t)step * NOTICES_CHECK_MS;
+            for (int i = 0; i < (step == 60 ? 15 : is_known ? 12 : 0); i++) {
+                snprintf(kind, sizeof kind, "%080d", i);
+                snprintf(detail, sizeof detail, "%0150d detail %d.", 0, i);
+                notices_observe(
+                    &notices, &(struct observation){kind, "a", NOTICE_FAULT, i >= 12, kind, detail, detail, 0}, now_ms);
+            }
+            notices_end_check(&notices, true, &(struct map){0}, now_ms);
+            if (step < 60 && !notices_is_due(&notices)) continue;
+            text_builder_clear(&message);
+            notices_begin_delivery(&notices, "m", &message);
+            notices_end_delivery(&notices, true, now_ms);
+        }
+        CHECK(message.length <= 2000 && strstr(message.data, is_known ? "Still a warning" : "Warning") != NULL);
+        CHECK(strstr(message.data, " detail 13.\nFix: ") != NULL && strstr(message.data, " detail 14.\nFix: ") != NULL);
+    }
+}
