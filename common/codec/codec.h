@@ -56,6 +56,7 @@ struct codec_event { /* An output to encode. Borrowed during the call. */
     struct text key_field; /* The field of `json` that holds the whole key, or empty. */
     struct text source; /* With copies_points, the unchanged point from which `json` was decoded. Otherwise empty. */
     int64_t time_ns;
+    bool is_incomplete; /* `json` has the field `_incomplete`, which a copy of `source` also needs. */
     bool is_legacy; /* Selects the results of 0.6.0. */
     /* May be NULL. Adjusts the time of a valid point, given a hash of its series. Returns false if no time is free.
      * With has_window_time, only a point whose tags do not identify its key needs it. */

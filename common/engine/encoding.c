@@ -74,6 +74,7 @@ bool encoding_run(struct encoding *encoding, const struct program_sink *sink, co
                                 .key = point->key,
                                 .key_field = point->key_field,
                                 .source = point->source,
+                                .is_incomplete = point->is_incomplete,
                                 .is_legacy = point->is_legacy,
                                 .self = &(struct unique_time){&encoding->clock, point}};
     if (codec_types[sink->format].traits & CODEC_WRITES_POINTS) {

@@ -12,6 +12,7 @@ struct point_source { /* Only a format that writes points uses these. */
     struct value measurement, time; /* The arguments of .to, or else the event's type and time. */
     struct text key, key_field, source; /* See struct codec_event. */
     uint32_t replica;
+    bool is_incomplete;
     bool is_legacy; /* See pipeline_set_legacy(). */
 };
 

@@ -10,15 +10,17 @@
 #include "common/json/scan.h"
 
 #define FLATTENED_ELEMENTS_MAX 64u /* A longer array is a series of samples, which should not become fields. */
-/* Renames a field that has the name of a tag, because InfluxDB 3 refuses such a pair. */
+/* Renames a field that has the name of a tag, because InfluxDB 3 refuses such a pair. Underscores follow until the name
+ * is free, so two fields never get the same name. */
 #define FIELD_SUFFIX "_field"
-#define SEARCHED_SERIES_BYTES_MAX 1024u /* Limits the work for each field of a relayed point. */
+#define FIELD_SUFFIX_LONGEST FIELD_SUFFIX "________"
 
 struct key_tags { /* The components of the key. */
     struct key_tag {
         struct text name;
         struct scan_value value;
         bool is_written;
+        size_t suffix_length; /* For a field with this name. 0 until it is needed. */
     } items[LIMIT_VPL_ITEMS_MAX];
     uint32_t count;
 };
@@ -105,23 +107,32 @@ static uint64_t hash_written(const struct text_builder *out, size_t *from)
     return begin == out->length ? 0 : bytes_hash(BYTES_HASH_SEED, out->data + begin, out->length - begin);
 }
 
-/* Finds a value by its name in the point, such as `meter.id`. */
-static struct scan_value find_flattened(struct text map, struct text name)
+static struct scan_value find_child(struct scan_value parent, struct text name)
 {
-    struct scan_value value = scan_member(map, name);
-    for (size_t i = 0; i < name.length && value.kind == SCAN_MISSING; i++) {
-        if (name.data[i] != '.') continue;
-        struct scan_value parent = scan_member(map, text_slice(name.data, i));
-        if (parent.kind == SCAN_OBJECT)
-            value = find_flattened(parent.text, text_slice(name.data + i + 1, name.length - i - 1));
-    }
+    struct scan_value item;
+    uint64_t index;
+    if (parent.kind == SCAN_OBJECT) return scan_member(parent.text, name);
+    if (parent.kind == SCAN_ARRAY && text_parse_u64(name, UINT32_MAX, &index) == 0)
+        for (struct scan_cursor cursor = scan_cursor_of(parent.text); scan_next_element(&cursor, &item);)
+            if (index-- == 0) return item;
+    return (struct scan_value){.kind = SCAN_MISSING};
+}
+
+/* Finds a value by its name in the point, such as `meter.id` or `phases.0`. */
+static struct scan_value find_flattened(struct scan_value parent, struct text name)
+{
+    struct scan_value value = find_child(parent, name);
+    for (size_t i = 0; i < name.length && value.kind == SCAN_MISSING && parent.kind != SCAN_MISSING; i++)
+        if (name.data[i] == '.')
+            value = find_flattened(find_child(parent, text_slice(name.data, i)),
+                                   text_slice(name.data + i + 1, name.length - i - 1));
     return value;
 }
 
 static bool put_tag(const struct writer *w, struct text name)
 {
-    struct scan_value value =
-        w->event->is_legacy ? scan_member(w->event->json, name) : find_flattened(w->event->json, name);
+    const struct scan_value event = {w->event->json, SCAN_OBJECT};
+    struct scan_value value = w->event->is_legacy ? find_child(event, name) : find_flattened(event, name);
     if (value.kind == SCAN_MISSING || value.kind == SCAN_NULL || (value.kind == SCAN_STRING && value.text.length == 0))
         return true;
     if (value.kind == SCAN_ARRAY || value.kind == SCAN_OBJECT) return fail(w, "the tag", name, "is an array or a map");
@@ -145,7 +156,7 @@ static bool put_key_tags(const struct writer *w, uint64_t *series)
         bool is_tag = can_be_tag(w, name.text, &value) && put_key(w, ',', name.text) &&
                       put_name(w, plain_text(w, &value), INFLUX_NAME_SPECIALS);
         if (w->key_tags->count < ARRAY_COUNT(w->key_tags->items))
-            w->key_tags->items[w->key_tags->count++] = (struct key_tag){name.text, value, is_tag};
+            w->key_tags->items[w->key_tags->count++] = (struct key_tag){name.text, value, is_tag, 0};
         has_all &= is_tag;
         *series += hash_written(w->out, &hashed);
     }
@@ -160,9 +171,9 @@ static bool is_same_value(struct scan_value a, struct scan_value b)
     return a.kind == SCAN_NUMBER && text_parse_f64(a.text, &x) == 0 && text_parse_f64(b.text, &y) == 0 && x == y;
 }
 
-static const struct key_tag *find_key_tag(const struct writer *w, struct text name)
+static struct key_tag *find_key_tag(const struct writer *w, struct text name)
 {
-    for (const struct key_tag *tag = w->key_tags->items; tag < w->key_tags->items + w->key_tags->count; tag++)
+    for (struct key_tag *tag = w->key_tags->items; tag < w->key_tags->items + w->key_tags->count; tag++)
         if (text_equal(tag->name, name)) return tag;
     return NULL;
 }
@@ -193,25 +204,44 @@ static void put_i64(const struct writer *w, int64_t value)
     text_append(w->out, text_slice(digits, number_format_i64(value, digits)));
 }
 
+/* Works on the digits, because a float would round them. A meter may add a plus sign and leading zeros. */
+static bool parse_whole(struct text text, int64_t *out)
+{
+    int sign = text_consume(&text, '-') ? -1 : 1;
+    if (sign > 0) (void)text_consume(&text, '+');
+    while (text.length > 1 && text.data[0] == '0' && isdigit((uint8_t)text.data[1])) (void)text_consume(&text, '0');
+    const char *c = text.data, *end = c + text.length;
+    if (c == end || !isdigit((uint8_t)*c) || number_length(c, end) != text.length) return false;
+    double places = 0, exponent = 0; /* `places` counts the digits that are left before the decimal point. */
+    for (; c < end && isdigit((uint8_t)*c); c++) places++;
+    while (c < end && *c != 'e' && *c != 'E') c++;
+    if (c < end && text_parse_f64(text_slice(c + 1, (size_t)(end - c - 1)), &exponent) != 0) return false;
+    int64_t value = 0;
+    places += exponent;
+    for (end = c, c = text.data; c < end || (places > 0 && value != 0);) {
+        int digit = c < end ? *c++ - '0' : 0;
+        if (digit < 0) continue; /* The decimal point. */
+        if (places-- <= 0
+                ? digit != 0
+                : __builtin_mul_overflow(value, 10, &value) || __builtin_add_overflow(value, sign * digit, &value))
+            return false;
+    }
+    *out = value;
+    return true;
+}
+
 static bool put_integer(const struct writer *w, const struct scan_value *value)
 {
-    struct text text = plain_text(w, value), digits, fraction;
-    bool is_quoted = value->kind != SCAN_NUMBER;
-    /* A meter pads its count with zeros. */
-    while (text.length > 1 && text.data[0] == '0' && isdigit((uint8_t)text.data[1])) (void)text_consume(&text, '0');
-    if (is_quoted &&
-        (w->event->is_legacy || text.length == 0 || number_length(text.data, text.data + text.length) != text.length))
+    int64_t whole;
+    if (value->kind == SCAN_NUMBER) {
+        struct number number = number_parse(value->text);
+        bool is_whole = number.kind == NUMBER_FLOAT && fabs(number.f) < 0x1p63 && number.f == trunc(number.f);
+        if (number.kind != NUMBER_INT && !is_whole) return false;
+        whole = is_whole ? (int64_t)number.f : number.i;
+    } else if (w->event->is_legacy || !parse_whole(plain_text(w, value), &whole)) {
         return false;
-    /* A device quotes a number to keep all of its digits, so a float must not round it. */
-    if (is_quoted && text_cut(text, '.', &digits, &fraction)) {
-        while (text_consume(&fraction, '0')) continue;
-        if (fraction.length == 0) text = digits;
     }
-    struct number number = number_parse(text);
-    double limit = is_quoted ? 0x1p53 : 0x1p63;
-    bool is_whole = number.kind == NUMBER_FLOAT && fabs(number.f) < limit && number.f == trunc(number.f);
-    if (number.kind != NUMBER_INT && !is_whole) return false;
-    put_i64(w, is_whole ? (int64_t)number.f : number.i);
+    put_i64(w, whole);
     text_append_char(w->out, 'i');
     return true;
 }
@@ -268,6 +298,23 @@ static bool is_omitted(const struct writer *w, struct text name, const struct sc
            text_is(name, "_time");
 }
 
+/* Extends w->path if it is the name of a component of the key. Returns false if no suffix makes it unique. */
+static bool avoid_key_tags(const struct writer *w)
+{
+    const struct scan_value event = {w->event->json, SCAN_OBJECT};
+    struct key_tag *tag = find_key_tag(w, text_builder_view(w->path));
+    if (tag == NULL || w->event->is_legacy) return true;
+    text_append_cstr(w->path, FIELD_SUFFIX_LONGEST);
+    for (size_t length = strlen(FIELD_SUFFIX); tag->suffix_length == 0; length++) {
+        if (length > strlen(FIELD_SUFFIX_LONGEST)) return false;
+        struct text name = text_slice(w->path->data, tag->name.length + length);
+        if (find_key_tag(w, name) == NULL && find_flattened(event, name).kind == SCAN_MISSING)
+            tag->suffix_length = length;
+    }
+    w->path->length = tag->name.length + tag->suffix_length;
+    return true;
+}
+
 static bool put_members(struct writer *w, const struct scan_value *container, bool is_selected);
 
 /* Writes the value at w->path. `is_selected` is true if `fields` is omitted or lists a parent of the value. */
@@ -283,8 +330,7 @@ static bool put_field(struct writer *w, const struct scan_value *value, bool is_
     if (!is_selected) return true;
     if (w->out->length > LIMIT_PAYLOAD_BYTES_MAX) return fail_point(w, "is too large");
     size_t length = name.length;
-    while (!w->event->is_legacy && find_key_tag(w, text_builder_view(w->path)) != NULL)
-        text_append_cstr(w->path, FIELD_SUFFIX);
+    if (!avoid_key_tags(w)) return fail_point(w, "has a field with the name of a tag; rename the field");
     if (!put_key(w, w->separator, text_builder_view(w->path))) return false;
     w->separator = ',';
     return put_value(w, text_slice(w->path->data, length), value);
@@ -332,44 +378,95 @@ static bool put_time(const struct writer *w, uint64_t series, bool may_collide)
     return true;
 }
 
-/* Copies *rest up to the first unescaped character of `ends`, and returns that part. */
-static struct text copy_until(const struct writer *w, struct text *rest, const char *ends, const char *specials)
+/* Removes and returns the part of *rest before the first unescaped character of `ends`. */
+static struct text take_until(struct text *rest, const char *ends, const char *specials)
 {
     struct text part = text_slice(rest->data, 0);
     for (; part.length < rest->length && !influx_is_special(part.data[part.length], ends); part.length++)
         part.length += part.data[part.length] == '\\' && part.length + 1 < rest->length &&
                        influx_is_special(part.data[part.length + 1], specials);
     *rest = text_slice(rest->data + part.length, rest->length - part.length);
-    text_append(w->out, part);
     return part;
 }
 
-/* True if the measurement and tags in `series` include the tag `name`. Both are escaped. */
-static bool has_tag(struct text series, struct text name)
+/* Removes a field from *rest, and returns its name. `value` includes the equals sign. */
+static struct text take_field(struct text *rest, struct text *value)
 {
-    for (size_t i = 1; i + name.length + 1 < series.length && i < SEARCHED_SERIES_BYTES_MAX; i++)
-        if (series.data[i] == ',' && series.data[i - 1] != '\\' && series.data[i + 1 + name.length] == '=' &&
-            memcmp(series.data + i + 1, name.data, name.length) == 0)
-            return true;
-    return false;
+    struct text name = take_until(rest, "=", INFLUX_NAME_SPECIALS);
+    *value = take_until(rest, ", \"", "");
+    if (text_consume(rest, '"')) {
+        (void)take_until(rest, "\"", INFLUX_STRING_SPECIALS);
+        (void)text_consume(rest, '"');
+    }
+    value->length = (size_t)(rest->data - value->data);
+    return name;
+}
+
+struct names { /* A hash table of the escaped names in a point. It borrows the scratch buffer. */
+    struct name_slot {
+        uint64_t hash;
+        bool is_tag, is_field;
+    } * slots;
+    size_t count;
+};
+
+/* Returns the slot of a name. It stays free until one of its flags is set. */
+static struct name_slot *find_name(const struct names *names, struct text name)
+{
+    uint64_t hash = text_hash(BYTES_HASH_SEED, name);
+    size_t i = hash % names->count;
+    while ((names->slots[i].is_tag || names->slots[i].is_field) && names->slots[i].hash != hash)
+        i = (i + 1) % names->count;
+    names->slots[i].hash = hash;
+    return &names->slots[i];
+}
+
+static struct names index_names(const struct writer *w, struct text series, struct text fields)
+{
+    struct names names = {.count = 1};
+    struct text value;
+    for (size_t i = 0; i < w->event->source.length; i++) names.count += w->event->source.data[i] == '=' ? 2 : 0;
+    size_t size = names.count * sizeof *names.slots;
+    names.slots = memset(text_builder_reserve(w->event->scratch, size), 0, size);
+    (void)take_until(&series, ",", INFLUX_MEASUREMENT_SPECIALS);
+    for (; text_consume(&series, ','); (void)take_until(&series, ",", INFLUX_NAME_SPECIALS))
+        find_name(&names, take_until(&series, "=", INFLUX_NAME_SPECIALS))->is_tag = true;
+    do find_name(&names, take_field(&fields, &value))->is_field = true;
+    while (text_consume(&fields, ','));
+    return names;
+}
+
+static void put_source_field(const struct writer *w, const struct names *names, struct text name, struct text value)
+{
+    size_t begin = w->out->length;
+    text_append(w->out, name);
+    if (!w->event->is_legacy && find_name(names, name)->is_tag)
+        for (text_append_cstr(w->out, FIELD_SUFFIX);; text_append_char(w->out, '_')) {
+            const struct name_slot *slot = find_name(names, text_slice(w->out->data + begin, w->out->length - begin));
+            if (!slot->is_tag && !slot->is_field) break;
+        }
+    text_append(w->out, value);
 }
 
 /* Only the measurement identifies the series here, because the same tags can be written in any order. */
 static bool put_source(const struct writer *w)
 {
-    struct text rest = text_trim(w->event->source), series = copy_until(w, &rest, " ", INFLUX_NAME_SPECIALS);
-    while (rest.length > 0) {
-        for (; rest.length > 0 && influx_is_special(rest.data[0], ", ");
-             rest = text_slice(rest.data + 1, rest.length - 1))
-            text_append_char(w->out, rest.data[0]);
-        struct text name = copy_until(w, &rest, "=", INFLUX_NAME_SPECIALS);
-        if (!w->event->is_legacy && has_tag(series, name)) text_append_cstr(w->out, FIELD_SUFFIX);
-        (void)copy_until(w, &rest, ",\"", "");
-        if (!text_consume(&rest, '"')) continue;
-        text_append_char(w->out, '"');
-        (void)copy_until(w, &rest, "\"", INFLUX_STRING_SPECIALS);
-        (void)copy_until(w, &rest, ",", "");
-    }
+    struct text rest = text_trim(w->event->source), value, series = take_until(&rest, " ", INFLUX_NAME_SPECIALS);
+    text_append(w->out, series);
+    while (text_consume(&rest, ' ')) text_append_char(w->out, ' ');
+    struct names names = index_names(w, series, rest);
+    do {
+        struct text name = take_field(&rest, &value);
+        if (w->event->is_incomplete && text_is(name, "_incomplete")) continue;
+        put_source_field(w, &names, name, value);
+        text_append_char(w->out, ',');
+        if (w->out->length > LIMIT_PAYLOAD_BYTES_MAX + 1) return fail_point(w, "is too large");
+    } while (text_consume(&rest, ','));
+    if (w->event->is_incomplete)
+        put_source_field(w, &names, TEXT("_incomplete"), TEXT("=true"));
+    else
+        w->out->length--;
+    text_append(w->out, rest);
     return scan_member(w->event->json, TEXT("_time")).kind == SCAN_NUMBER ||
            put_time(w, text_hash(BYTES_HASH_SEED, w->event->measurement), true);
 }
