@@ -26,10 +26,11 @@ static inline struct bytes spb_name_of(const struct spb_birth *birth, const stru
     return bytes_of(birth->names.data + definition->name_offset, definition->name_length);
 }
 
-/* Observations since the last NBIRTH. With both, values may have been given wrong names. */
+/* Observations since the last NBIRTH. With an alias and one of the others, values may have been given wrong names. */
 enum spb_since_birth {
     SPB_HAD_GAP = 1, /* A message was missed, which may have been a birth. */
     SPB_USED_ALIAS = 2,
+    SPB_WAS_REVIVED = 4, /* A death was revoked, although a birth may have been missed. */
 };
 struct spb_session { /* Saved as raw bytes, so it has no padding and every bit pattern is valid. */
     uint64_t birth_hash; /* Recognizes a repeated NBIRTH. */
@@ -43,11 +44,13 @@ struct spb_session { /* Saved as raw bytes, so it has no padding and every bit p
 };
 struct spb_wills { /* Matches wills to the sessions of a node. Saved as raw bytes, like spb_session. */
     uint64_t due_ms; /* The time by which the wills of earlier sessions should have arrived, or 0 if it is unknown. */
-    uint8_t earlier[9], earlier_count; /* The bdSeq values of the latest earlier sessions, newest first. */
-    uint8_t is_reborn; /* Two births had the current bdSeq. This is either a rebirth or a restart of the node. */
-    uint8_t is_dead, death_bd_seq; /* A death was reported, and the node has sent no birth or data since. */
+    uint64_t outstanding[4]; /* A bit for each bdSeq, modulo 256, whose session was replaced before its will came. */
+    uint16_t last_bd_seq; /* Of the last NDEATH, or of the reported one while `is_dead` is set. */
+    uint8_t is_recent; /* No live session has sent data since that NDEATH. */
+    uint8_t is_dead; /* A death was reported, and no birth since. */
     uint8_t is_in_doubt; /* That death may belong to another session, so the aliases were kept. */
     uint8_t was_ignored, was_revived; /* The outcome of the last message, for codec_input.is_repeat. */
+    uint8_t unused;
 };
 struct spb_node {
     struct spb_session session;

@@ -12,6 +12,7 @@
 #define REBIRTH_INTERVAL_MS 10000u /* The minimum time between two requests to one node. */
 #define EVICTION_INTERVAL_MS 10000u
 #define WILL_DELAY_MS_MAX 3600000u /* A broker sends a will after at most 1.5 keepalive periods. */
+#define REVIVAL_STEP_MAX 16u /* A sequence number that is further ahead does not continue a session. */
 #define ARENA_BYTES_CACHED (1u << 20)
 #define NAME_BYTES_SHOWN 100u
 #define DATATYPE_BOOLEAN 11u
@@ -233,6 +234,7 @@ static bool find_bd_seq(const struct message *m, uint64_t *out)
         bool is_wide = metric->value_case == SPB__METRIC__VALUE_INT64;
         if (is_wide || metric->value_case == SPB__METRIC__VALUE_INT32) {
             *out = is_wide ? metric->int64 : metric->int32;
+            if ((uint32_t)*out >= (uint32_t)INT8_MIN) *out &= UINT8_MAX; /* An Int8 above 127 is sent as negative. */
             return true;
         }
         if (!m->in->is_legacy && read_whole_number(metric, out)) return true;
@@ -240,16 +242,29 @@ static bool find_bd_seq(const struct message *m, uint64_t *out)
     return false;
 }
 
-/* Records the session that an NBIRTH has replaced, because its will may still arrive. */
+static bool is_will_due(const struct message *m)
+{
+    return m->node->wills.due_ms == 0 || (uint64_t)m->in->now_ms <= m->node->wills.due_ms;
+}
+
+/* Records a live session that an NBIRTH has replaced, because its will may still arrive. */
 static void expect_will(const struct message *m, const struct spb_session *previous)
 {
     struct spb_wills *wills = &m->node->wills;
-    wills->is_reborn = previous->has_bd_seq && (uint8_t)previous->bd_seq == (uint8_t)m->node->session.bd_seq;
-    if (!wills->is_reborn || wills->due_ms == 0) wills->due_ms = (uint64_t)m->in->now_ms + WILL_DELAY_MS_MAX;
-    if (wills->is_reborn || !previous->has_bd_seq) return;
-    memmove(wills->earlier + 1, wills->earlier, sizeof wills->earlier - 1);
-    wills->earlier[0] = (uint8_t)previous->bd_seq;
-    if (wills->earlier_count < sizeof wills->earlier) wills->earlier_count++;
+    if (!previous->has_bd_seq || previous->bd_seq != m->node->session.bd_seq || wills->due_ms == 0) {
+        if (!is_will_due(m)) memset(wills->outstanding, 0, sizeof wills->outstanding);
+        wills->due_ms = (uint64_t)m->in->now_ms + WILL_DELAY_MS_MAX;
+    }
+    if (previous->has_bd_seq && previous->is_online)
+        wills->outstanding[previous->bd_seq / 64 % 4] |= 1ull << previous->bd_seq % 64;
+}
+
+/* Returns true if this will was outstanding, and records that it has arrived. */
+static bool take_will(struct spb_wills *wills, uint64_t bd_seq)
+{
+    uint64_t *word = &wills->outstanding[bd_seq / 64 % 4], bit = *word & 1ull << bd_seq % 64;
+    *word &= ~bit;
+    return bit != 0;
 }
 
 /* A birth invalidates the earlier aliases, even if it cannot be read. A repeated NBIRTH keeps those of the devices. */
@@ -309,62 +324,67 @@ static void add_node_events(const struct message *m, enum verb verb, uint64_t ti
 
 /* The specification ignores every NDEATH whose bdSeq differs from that of the NBIRTH. That would hide a true death
  * after a missed birth, and every death of Tahu's Python library until 2022, whose births are ahead by one. */
-static bool is_old_will(const struct message *m, uint8_t bd_seq)
+static bool is_old_will(const struct message *m, uint64_t bd_seq, bool was_outstanding)
 {
-    const struct spb_session *session = &m->node->session;
     const struct spb_wills *wills = &m->node->wills;
-    int8_t ahead = (int8_t)(bd_seq - session->bd_seq);
-    if (!session->has_bd_seq || ahead == 0) return false;
-    if (m->in->is_legacy) return session->is_online && (int8_t)-ahead > 0;
-    const uint8_t *found = memchr(wills->earlier, bd_seq, sizeof wills->earlier);
-    bool is_earlier = found != NULL && found - wills->earlier < wills->earlier_count;
-    bool has_gap = session->since_birth & SPB_HAD_GAP, has_restarted = session->bd_seq <= 1;
-    if (wills->due_ms != 0 && (uint64_t)m->in->now_ms > wills->due_ms) return is_earlier && !has_gap && ahead != 1;
-    if (ahead == 1) return is_earlier && !has_gap;
-    return is_earlier || ahead == -1 || (!has_gap && (ahead < 0 || has_restarted));
+    int8_t ahead = (int8_t)(bd_seq - m->node->session.bd_seq);
+    bool suggests_birth = ahead == 1 || (m->node->session.since_birth & SPB_HAD_GAP);
+    bool is_repeated = wills->is_recent && wills->last_bd_seq == (uint16_t)bd_seq;
+    if (!is_will_due(m)) return was_outstanding && !suggests_birth;
+    return was_outstanding || is_repeated || ahead == -1 || !suggests_birth;
+}
+
+/* Returns false if the NDEATH is stale or repeated. Otherwise it ends the session. */
+static bool accept_death(const struct message *m)
+{
+    struct spb_session *session = &m->node->session;
+    struct spb_wills *wills = &m->node->wills;
+    uint64_t bd_seq = session->bd_seq;
+    bool has_bd_seq = find_bd_seq(m, &bd_seq), was_outstanding = has_bd_seq && take_will(wills, bd_seq);
+    bool differs = session->has_bd_seq && bd_seq != session->bd_seq && bd_seq != (uint8_t)session->bd_seq;
+    bool is_repeated =
+        wills->is_dead && (!has_bd_seq || wills->last_bd_seq == (uint16_t)bd_seq || (session->has_bd_seq && !differs));
+    bool is_ignored = m->in->is_legacy ? differs && session->is_online && (int8_t)(session->bd_seq - bd_seq) > 0
+                                       : is_repeated || (differs && is_old_will(m, bd_seq, was_outstanding));
+    if (is_ignored && wills->is_dead) return false;
+    wills->last_bd_seq = (uint16_t)bd_seq;
+    wills->is_recent = has_bd_seq;
+    if (is_ignored) return false;
+    wills->is_in_doubt =
+        session->is_online && session->has_bd_seq && !m->in->is_legacy && (!has_bd_seq || differs || was_outstanding);
+    wills->is_dead = true;
+    session->is_online = false;
+    if (!wills->is_in_doubt) spb_registry_end_session(&m->codec->registry, m->node);
+    return true;
 }
 
 static void read_node_death(const struct message *m)
 {
-    if (m->node == NULL) {
-        add_node_events(m, DEATH, will_time(m));
-        return;
-    }
-    struct spb_session *session = &m->node->session;
-    struct spb_wills *wills = &m->node->wills;
-    uint64_t bd_seq = session->bd_seq;
-    bool has_bd_seq = find_bd_seq(m, &bd_seq);
-    bool is_duplicate = wills->is_dead && !m->in->is_legacy && (!has_bd_seq || (uint8_t)bd_seq == wills->death_bd_seq);
-    if (!m->in->is_repeat || session->is_online)
-        wills->was_ignored =
-            is_duplicate || ((session->is_online || wills->is_dead) && is_old_will(m, (uint8_t)bd_seq));
-    if (wills->was_ignored) return;
-    add_node_events(m, DEATH, will_time(m));
-    if (m->in->is_repeat && wills->is_dead) return;
-    wills->is_in_doubt = session->is_online && session->has_bd_seq && !m->in->is_legacy &&
-                         (!has_bd_seq || (uint8_t)(bd_seq - session->bd_seq) != 0 || wills->is_reborn);
-    wills->is_dead = true;
-    wills->death_bd_seq = (uint8_t)bd_seq;
-    session->is_online = false;
-    if (!wills->is_in_doubt) spb_registry_end_session(&m->codec->registry, m->node);
+    if (m->node != NULL && (!m->in->is_repeat || m->node->session.is_online))
+        m->node->wills.was_ignored = !accept_death(m);
+    if (m->node == NULL || !m->node->wills.was_ignored) add_node_events(m, DEATH, will_time(m));
 }
 
-/* A doubtful death is revoked if the node's next message continues the sequence numbers of the session. */
+/* A doubtful death is revoked if the node's next message can continue the sequence numbers of the session. It could
+ * also belong to a session whose birth was missed, so the aliases count as unconfirmed. */
 static void review_death(const struct message *m)
 {
     struct spb_session *session = &m->node->session;
     struct spb_wills *wills = &m->node->wills;
     if (!m->in->is_repeat)
         wills->was_revived = wills->is_in_doubt && (m->verb != BIRTH || m->device.length > 0) && m->payload != NULL &&
-                             m->payload->has_seq && session->has_seq && (uint8_t)(m->payload->seq - session->seq) == 1;
+                             m->payload->has_seq && session->has_seq &&
+                             (uint8_t)(m->payload->seq - session->seq - 1) < REVIVAL_STEP_MAX;
     if (wills->was_revived && m->payload != NULL) {
         session->is_online = session->needs_rebirth = true;
+        session->since_birth |= SPB_WAS_REVIVED;
         add_node_events(m, BIRTH, message_time(m));
     } else if (wills->is_in_doubt) {
         spb_registry_end_session(&m->codec->registry, m->node);
     }
     wills->is_in_doubt = false;
-    if (m->verb != DEATH || wills->was_revived) wills->is_dead = false;
+    if (m->verb == BIRTH || wills->was_revived) wills->is_dead = false;
+    if (m->verb == DATA && session->is_online) wills->is_recent = false;
 }
 
 static void read_device_death(const struct message *m)
@@ -514,13 +534,15 @@ static bool describe_stale(const void *self, struct text_builder *out)
 {
     const struct map_entry *first = NULL;
     size_t count = 0;
-    MAP_EACH (entry, &((const struct sparkplug *)self)->registry.nodes)
-        if (((const struct spb_node *)entry->value)->session.since_birth == (SPB_HAD_GAP | SPB_USED_ALIAS) &&
-            count++ == 0)
-            first = entry;
+    MAP_EACH (entry, &((const struct sparkplug *)self)->registry.nodes) {
+        uint8_t seen = ((const struct spb_node *)entry->value)->session.since_birth;
+        if ((seen & SPB_USED_ALIAS) && seen != SPB_USED_ALIAS && count++ == 0) first = entry;
+    }
     if (first == NULL) return false;
     struct text name = text_prefix(after_namespace(text_slice(first->key, first->key_length)), NAME_BYTES_SHOWN);
-    text_append_format(out, "the sequence numbers of node %.*s have a gap", TEXT_ARGS(name));
+    bool has_gap = ((const struct spb_node *)first->value)->session.since_birth & SPB_HAD_GAP;
+    text_append_format(out, "the sequence numbers of node %.*s %s", TEXT_ARGS(name),
+                       has_gap ? "have a gap" : "continue after an NDEATH");
     if (count > 1) text_append_format(out, " (%zu nodes in total)", count);
     return true;
 }

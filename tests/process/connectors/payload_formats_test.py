@@ -414,12 +414,15 @@ def test_sparkplug_sessions(tmp_path):
 
 def run_sessions(tmp_path, script, encode=lambda n: [{"name": "bdSeq", "datatype": INT64, "long": n}]):
     """In the script, `b3` is a birth of the node and a device with bdSeq 3, `d3` is a will, `r` is a reading, `gap` is a
-    lost message and `hour` is a pause. Returns the node's births and deaths and the readings as + - and r."""
+    lost message, `miss` is a lost birth and `hour` is a pause.
+    Returns the node's births and deaths and the readings as + - and r."""
     messages, seq = [], 0
     for step in script.split():
         seq += step in ("r", "gap")
         if step == "hour":
             messages += [sparkplug("NCMD/n")] * 3601
+        elif step == "miss":
+            seq = 1
         elif step == "r":
             messages.append(data("DDATA/n/a", seq=seq))
         elif step[0] == "b":
@@ -449,13 +452,27 @@ def run_sessions(tmp_path, script, encode=lambda n: [{"name": "bdSeq", "datatype
         ("b3 d3 b0 d3 r", "+-+r"),
         ("b3 b4 d4 d3", "++-"),
         ("b0 d0 b0 d0", "+-+-"),
-        ("d3 d3 d4 r d4", "---"),  # The births were missed.
-        ("b3 d4 gap r", "+-"),
+        ("b1 d1 b0 d1 r", "+-+r"),
+        ("b3 d3 b0 r d3 r", "+-+rr"),
+        ("b3 d3 b4 gap r d3 r", "+-+rr"),
+        ("b1 b0 d1 d1 r", "++r"),
+        ("b1 r b0 gap r d1 r r", "+r+rrr"),
+        ("b1 r b0 gap r d1 gap r r", "+r+rrr"),
+        ("b256 r b0 d256 r d0", "+r+r-"),
+        ("b3 d3 r d3", "+-"),
+        ("b3 b4 d4 r d3 d4", "++-"),
+        ("d3 d3 d4 r d4", "--"),  # The births were missed.
+        ("b0 d0 b1 d1 b2 d2 b0 r r r miss r r d2", "+-+-+-+rrrrr-"),
+        ("b0 d0 b1 d1 b0 miss r r d1", "+-+-+rr-"),
+        ("b0 d0 b1 d1 b2 d2 b0 hour miss d2", "+-+-+-+-"),
+        ("b1 b0 d1 r miss r d1", "++rr-"),
+        ("b3 r r d4 miss r", "+rr-"),
         ("b3 d3 d4", "+--"),
         ("b9 gap r d0", "+r-"),
         ("b1 hour d0 b1 d0", "+-+-"),  # The births of this node are ahead by one.
         ("b0 b0 d0 r r d0 d0", "++-+rr-"),  # Only the next reading shows that this was a restart.
-        ("b0 b0 d0 gap r r", "++-"),
+        ("b0 r b0 d0 gap r r r", "+r+-+rrr"),
+        ("b0 b0 d0" + " gap" * 16 + " r r", "++-"),
     ],
 )
 def test_sparkplug_counts_only_the_will_of_the_current_session(tmp_path, script, expected):
@@ -527,3 +544,15 @@ def test_sparkplug_aliases_stay_within_the_state_budget(tmp_path):
     )
     assert [event["node"] for event in run.events] == ["n1", "n2"] and len(run.outputs) == 4
     assert ["raise the state budget" in cause for cause in run.causes] == [True, True]
+
+
+def test_a_relayed_point_keeps_its_tags_and_types_when_it_is_marked(tmp_path):
+    (tmp_path / "p.vpl").write_text(
+        'stream S = E.from(mq, topic: "in", format: "influx").partition_by(host).window(1m)'
+        '.to(mq, topic: "out", format: "influx")'
+    )
+    series = "m,long=" + "x" * 1100 + ",host=h"
+    lines = "".join(f">in {series}{n} v=1i,host=2{',_incomplete=f' * (n % 2)} 7\n" for n in range(2000))
+    done = perun(None, "simulate", tmp_path / "p.vpl", "-", "--state-budget", "1MiB", stdin=lines)
+    marked = [line for line in done.stdout.splitlines() if "true" in line]
+    assert marked and all(re.fullmatch(rf"{series}\d+ v=1i,host_field=2,_incomplete=true 7", line) for line in marked)

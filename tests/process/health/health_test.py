@@ -893,6 +893,11 @@ def sparkplug_gap(rule):
     assert found["cause"].endswith("have a gap") and "set `rebirth: true`" in found["fix"]
     send("NBIRTH", "a", 0)
     rule.expect_cleared("aliases_unconfirmed")
+    _, payload = sparkplug("", {"name": "bdSeq", "long": 0}, {"name": "level", "alias": 1, "datatype": 3}, seq=0)
+    rule.publish(payload, topic="spBv1.0/g/NBIRTH/a")
+    rule.publish(sparkplug("")[1], topic="spBv1.0/g/NDEATH/a")
+    send("NDATA", "a", 1, alias=1)
+    rule.expect("aliases_unconfirmed", "node g/a continue after an NDEATH")
 
 
 @scenario
