@@ -1,6 +1,7 @@
 """Tests the reason codes that can concern one output or all of them, and the QoS 2 rules of EMQX."""
 import collections
 import json
+import time
 
 import paho.mqtt.subscribe
 import pytest
@@ -12,7 +13,7 @@ from tests.harness.process import wait_until
 from tests.harness.sink_scene import SinkScene
 from tests.harness.strict_proxy import DISCONNECT, PUBACK, PUBCOMP, PUBLISH, PUBREC, StrictProxy
 
-PUBREL, DUP = 6, 8
+CONNECT, PUBREL, DUP = 1, 6, 8
 UNSPECIFIED, NOT_WILLING, ID_NOT_FOUND, RECEIVE_MAXIMUM_EXCEEDED = 0x80, 0x83, 0x92, 0x93
 
 
@@ -24,9 +25,11 @@ class Proxy(StrictProxy):
         super().__init__(target)
         self.code_for, self.unreleased_max, self.unreleased = lambda seq: 0, 100, set()
         self.attempts, self.exceeded, self.has_dup_at_qos_2 = collections.Counter(), 0, False
+        self.refused_at, self.connects_after_refusal = [], 0
 
     def _respond(self, first, body, in_flight):
         qos = first >> 1 & 3
+        self.connects_after_refusal += first >> 4 == CONNECT and bool(self.refused_at)
         if first >> 4 == PUBREL and body[:2] not in self.unreleased:
             return bytes([PUBCOMP << 4, 3, *body[:2], ID_NOT_FOUND])
         if first >> 4 == PUBREL:
@@ -43,6 +46,7 @@ class Proxy(StrictProxy):
         if not (code := self.code_for(seq)):
             self.unreleased |= {packet_id} if qos == 2 else set()
             return None
+        self.refused_at.append(time.monotonic())
         if self.disconnects:
             return bytes([DISCONNECT << 4, 2, code, 0])
         return bytes([(PUBACK if qos == 1 else PUBREC) << 4, 3, *packet_id, code])
@@ -59,14 +63,14 @@ class Scene(SinkScene):
         self.callback(self.proxy.cut)
         self.callback(sink.close)
 
-    def run(self, qos, client="native", disconnects=False):
-        """The pipeline is direct unless the QoS is 2. Its inputs and outputs share a connection."""
+    def run(self, qos, client="native", disconnects=False, has_feed=False):
+        """By default, the pipeline is direct unless the QoS is 2. Its inputs and outputs share a connection."""
         self.proxy.disconnects = disconnects
-        self.settings = {"feed": "none"} if qos < 2 else {}
+        self.settings = {"feed": "none"} if qos < 2 and not has_feed else {}
         params = {"host": "127.0.0.1", "port": self.proxy.port, "client": client, "inflight": 20}
         self.put_connector(self.name, "mqtt", params)
         self.deploy_program(
-            f'stream S = E.from({self.name}, topic: "{self.name}").emit(seq)'
+            f'stream S = E.from({self.name}, topic: "{self.name}"){".distinct(seq)" if has_feed else ""}.emit(seq)'
             f'.to({self.name}, topic: "{self.topic}", qos: {qos}, retain: true, payload: {{seq: seq}})'
         )
 
@@ -118,16 +122,50 @@ def test_nothing_is_discarded_while_the_broker_refuses_everything(scene, qos, di
     def code_for(seq):
         """Recovers with a preview, which is the worst case for the order."""
         nonlocal is_down
-        is_down &= seq != 9 or scene.proxy.attempts[0] < 3
+        is_down &= seq != 3 or scene.proxy.attempts[0] < 3
         return UNSPECIFIED if is_down else 0
 
     scene.proxy.code_for = code_for
     scene.run(qos, disconnects=disconnects)
-    scene.send(range(10))
-    expected = list(range(10))
-    wait_until(lambda: len(scene.received) >= (10 if qos == 2 else 11), 60, "the outputs")
-    assert scene.received == (expected if qos == 2 else [9, *expected])
-    assert scene.retained() == 9 and not scene.letters.events()
+    scene.send(range(4))
+    expected = [0, 1, 2, 3] if qos == 2 else [3, 0, 1, 2, 3]
+    wait_until(lambda: len(scene.received) >= len(expected), 60, "the outputs")
+    assert scene.received == expected
+    assert scene.retained() == 3 and not scene.letters.events()
+
+
+def test_one_qos_2_output_passes_a_long_run_of_unwanted_ones(scene):
+    run = 40  # Exceeds the window of packet ids.
+    scene.proxy.code_for = lambda seq: NOT_WILLING if seq < run else 0
+    scene.run(2)
+    scene.publish([{"seq": seq} for seq in range(run + 1)])
+    scene.wait_received([run])
+    scene.send([run + 1])
+    scene.wait_letters(run)
+    scene.wait_received([run + 1])
+    assert scene.received == [run, run + 1]
+
+
+def test_reconnects_back_off_while_the_broker_disconnects_on_everything(scene):
+    scene.proxy.code_for, times = lambda seq: UNSPECIFIED, scene.proxy.refused_at
+    scene.run(1, disconnects=True)
+    scene.send([0])
+    wait_until(lambda: times and time.monotonic() - times[-1] > 2, 60, "a long pause")
+    scene.proxy.code_for = lambda seq: 0
+    scene.wait_received([0])
+
+
+def test_a_disconnect_loses_only_the_first_qos_0_output(scene):
+    """With a feed, the response to a ping can arrive between the output and the DISCONNECT."""
+    scene.proxy.code_for = lambda seq: UNSPECIFIED if seq > 0 and scene.proxy.attempts[seq] == 1 else 0
+    scene.run(0, disconnects=True, has_feed=True)
+    scene.send([0])
+    scene.wait_received([0])
+    time.sleep(1.1)  # The next input then causes a ping.
+    scene.send([1])
+    wait_until(lambda: scene.proxy.connects_after_refusal, 30, "the next connection")
+    scene.send([2])
+    scene.wait_received([2])
 
 
 def test_an_overtaken_output_does_not_replace_the_retained_value(scene):

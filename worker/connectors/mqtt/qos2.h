@@ -18,8 +18,8 @@
  * The broker's limit on unreleased outputs (qos2_unreleased_max) is applied to the range of uncommitted numbers. It
  * therefore also covers the outputs that a previous owner has left in the session.
  *
- * An output is unnumbered if the session is clean, or if it was inherited from another connection. Such an output is
- * delivered at least once, and is released as soon as the broker has it. */
+ * An output is unnumbered if the session is clean, if it was inherited from another connection, or if it is a preview
+ * beyond the window. Such an output is delivered at least once, and is released as soon as the broker has it. */
 #pragma once
 
 #include <stdbool.h>

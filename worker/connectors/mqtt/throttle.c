@@ -11,6 +11,9 @@
 /* The pause is this fraction of the time for which the broker has refused outputs. That is an exponential backoff
  * which overshoots the end of the refusals by at most 25%. */
 #define PAUSE_DIVISOR 4u
+/* After ambiguous DISCONNECTs, each attempt costs a connection. The client spends the part of the pause that exceeds
+ * PAUSE_MAX_MS connected, so that it receives its inputs. The refusal stays current for that much longer. */
+#define DISCONNECTS_PAUSE_MAX_MS 4000u
 #define GROW_MS 1000u
 #define WINDOW_MAX 1024u /* Throttling ends when the window exceeds this size. */
 
@@ -24,9 +27,10 @@ void throttle_on_refused(struct throttle *throttle, uint64_t now_ms)
         throttle->refusing_since_ms = now_ms;
         throttle->window = throttle->window > 1 ? throttle->window / 2 : 1;
     }
-    uint64_t pause_ms = (now_ms - throttle->refusing_since_ms) / PAUSE_DIVISOR;
+    uint64_t pause_ms = (now_ms - throttle->refusing_since_ms) / (throttle->disconnects ? 1 : PAUSE_DIVISOR);
+    uint64_t pause_max_ms = throttle->disconnects ? DISCONNECTS_PAUSE_MAX_MS : PAUSE_MAX_MS;
     if (pause_ms < PAUSE_MIN_MS) pause_ms = PAUSE_MIN_MS;
-    if (pause_ms > PAUSE_MAX_MS) pause_ms = PAUSE_MAX_MS;
+    if (pause_ms > pause_max_ms) pause_ms = pause_max_ms;
     throttle->resume_ms = now_ms + pause_ms;
     throttle->grow_ms = throttle->resume_ms + GROW_MS;
 }
@@ -52,21 +56,26 @@ static bool is_pending(const struct outbox *outbox, uint64_t rank)
     return rank > outbox->base + outbox->head && record_should_send(record_at(outbox, rank - 1 - outbox->base));
 }
 
-static uint64_t choose_preview(struct throttle *throttle, const struct outbox *outbox, uint32_t span, uint64_t now_ms)
+static uint64_t choose_preview(struct throttle *throttle, const struct outbox *outbox, uint64_t now_ms)
 {
     struct refusals_choices choices = {0};
-    for (size_t at = outbox->head; at < outbox->end && span > 0; at += record_at(outbox, at)->length, span--) {
+    const struct refusals_streak *streak = &throttle->refusals.streak;
+    uint64_t series = record_at(outbox, outbox->head)->output_id.series;
+    for (size_t at = outbox->head; at < outbox->end; at += record_at(outbox, at)->length) {
         uint64_t rank = outbox->base + at + 1;
-        if (rank <= suspect_rank(throttle) || !is_pending(outbox, rank) || throttle_was_previewed(throttle, rank - 1))
-            continue;
-        if (choices.unscanned == 0 && rank > throttle->refusals.streak.scanned_rank) choices.unscanned = rank;
-        choices.newest = rank;
+        if (rank <= suspect_rank(throttle) || rank <= streak->scanned_rank || !is_pending(outbox, rank)) continue;
+        bool was_previewed = throttle_was_previewed(throttle, rank - 1);
+        if (!was_previewed || streak->has_scouted) choices.newest = rank;
+        if (was_previewed) continue;
+        if (choices.unscanned == 0) choices.unscanned = rank;
+        if (record_at(outbox, at)->output_id.series != series) choices.corrected = rank; /* An edit starts a series. */
+        series = record_at(outbox, at)->output_id.series;
     }
+    throttle->has_only_scout = streak->has_scouted && choices.unscanned == 0;
     return refusals_choose_preview(&throttle->refusals, choices, now_ms);
 }
 
-static bool on_ambiguous(struct throttle *throttle, const struct outbox *outbox, uint64_t position, uint32_t span,
-                         uint64_t now_ms)
+static bool on_ambiguous(struct throttle *throttle, const struct outbox *outbox, uint64_t position, uint64_t now_ms)
 {
     struct refusals *refusals = &throttle->refusals;
     struct refusals_output output = {position + 1, KEY_IN_TURN};
@@ -87,12 +96,11 @@ static bool on_ambiguous(struct throttle *throttle, const struct outbox *outbox,
     if (!refusals_is_due(refusals, (struct refusals_output){suspect_rank(throttle), KEY_IN_TURN}, throttle->resume_ms))
         throttle->resume_ms = retry_at_ms;
     throttle->preview =
-        outbox->sent == throttle->refused && !is_singled_out ? choose_preview(throttle, outbox, span, now_ms) : 0;
+        outbox->sent == throttle->refused && !is_singled_out ? choose_preview(throttle, outbox, now_ms) : 0;
     return false;
 }
 
-bool throttle_on_code(struct throttle *throttle, struct connection *connection, int code, uint64_t *position,
-                      uint32_t span)
+bool throttle_on_code(struct throttle *throttle, struct connection *connection, int code, uint64_t *position)
 {
     const struct outbox *outbox = connection->outbox;
     uint64_t now_ms = uv_now(&connection->options.thread->loop);
@@ -105,11 +113,13 @@ bool throttle_on_code(struct throttle *throttle, struct connection *connection, 
     }
     bool is_discarded = false;
     if (is_ambiguous && *position != UINT64_MAX)
-        is_discarded = on_ambiguous(throttle, outbox, *position, span, now_ms);
+        is_discarded = on_ambiguous(throttle, outbox, *position, now_ms);
     else
         throttle_on_refused(throttle, now_ms);
-    connection->last_refusal = (struct connection_refusal){mqtt_reason_text(code), is_discarded ? 0 : now_ms};
-    if (is_disconnect && throttle->preview == 0) connection->not_before_ms = throttle->resume_ms;
+    uint64_t excess_ms = throttle->resume_ms > now_ms + PAUSE_MAX_MS ? throttle->resume_ms - now_ms - PAUSE_MAX_MS : 0;
+    connection->last_refusal =
+        (struct connection_refusal){mqtt_reason_text(code), is_discarded ? 0 : now_ms + excess_ms};
+    if (is_disconnect && throttle->preview == 0) connection->not_before_ms = throttle->resume_ms - excess_ms;
     return is_discarded;
 }
 
@@ -125,7 +135,10 @@ bool throttle_on_delivered(struct throttle *throttle, struct outbox *outbox, uin
         if (output.rank > throttle->last_previewed) throttle->last_previewed = output.rank;
     } else if (UNLIKELY(refusals->by_key != NULL)) {
         if (is_overtaking) output.key = KEY_OVERTAKING;
+        uint64_t scanned_rank = refusals->streak.scanned_rank;
         refusals_on_accepted(refusals, output, ++refusals->requests, now_ms);
+        /* A gateway can refuse later outputs before the broker behind it has accepted this one. */
+        if (is_overtaking && scanned_rank > output.rank) refusals->streak.scanned_rank = scanned_rank;
     }
     if (LIKELY(!is_overtaking)) return true;
     if (is_pending(outbox, suspect_rank(throttle)) &&

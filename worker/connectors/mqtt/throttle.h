@@ -28,15 +28,15 @@ struct throttle { /* Per-connection state, which survives reconnects. A zeroed s
     /* The broker disconnects on ambiguous refusals. Until throttling ends, QoS 0 outputs are sent with QoS 1, because
      * only a response shows which output was refused. */
     bool disconnects;
+    bool has_only_scout; /* The broker has accepted a scout, and then refused all other outputs. */
 };
 
 /* Records a temporary refusal of an output, which must stay in the outbox. */
 void throttle_on_refused(struct throttle *throttle, uint64_t now_ms);
 /* Records a reason code that is not permanent, and updates the connection's last_refusal and not_before_ms. *position
  * is that of the refused output, or UINT64_MAX for a DISCONNECT. Returns true if the caller must discard the output at
- * *position. A preview is among the first `span` outputs of the outbox. */
-bool throttle_on_code(struct throttle *throttle, struct connection *connection, int code, uint64_t *position,
-                      uint32_t span);
+ * *position. */
+bool throttle_on_code(struct throttle *throttle, struct connection *connection, int code, uint64_t *position);
 void throttle_on_accepted(struct throttle *throttle, uint64_t now_ms); /* Also call it for a permanent refusal. */
 /* Call when the broker has taken an output. Returns false for a preview that must stay in the outbox. */
 bool throttle_on_delivered(struct throttle *throttle, struct outbox *outbox, uint64_t position, uint64_t now_ms);
@@ -53,5 +53,6 @@ void throttle_seek(struct throttle *throttle, struct outbox *outbox, uint64_t po
 /* True if the output must be settled without being sent. */
 static inline bool throttle_was_previewed(const struct throttle *throttle, uint64_t position)
 {
-    return position < throttle->last_previewed && refusals_was_previewed(&throttle->refusals, position + 1, 0);
+    return position < throttle->last_previewed && position + 1 != throttle->preview &&
+           refusals_was_previewed(&throttle->refusals, position + 1, 0);
 }
