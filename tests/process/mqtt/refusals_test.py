@@ -13,7 +13,7 @@ from tests.harness.process import wait_until
 from tests.harness.sink_scene import SinkScene
 from tests.harness.strict_proxy import DISCONNECT, PUBACK, PUBCOMP, PUBLISH, PUBREC, StrictProxy
 
-CONNECT, PUBREL, DUP = 1, 6, 8
+CONNECT, PUBREL, PINGREQ, PINGRESP, DUP = 1, 6, 12, 13, 8
 UNSPECIFIED, NOT_WILLING, ID_NOT_FOUND, RECEIVE_MAXIMUM_EXCEEDED = 0x80, 0x83, 0x92, 0x93
 
 
@@ -26,10 +26,14 @@ class Proxy(StrictProxy):
         self.code_for, self.unreleased_max, self.unreleased = lambda seq: 0, 100, set()
         self.attempts, self.exceeded, self.has_dup_at_qos_2 = collections.Counter(), 0, False
         self.refused_at, self.connects_after_refusal = [], 0
+        self.holds_pings, self.held = False, b""
 
     def _respond(self, first, body, in_flight):
         qos = first >> 1 & 3
         self.connects_after_refusal += first >> 4 == CONNECT and bool(self.refused_at)
+        if first >> 4 == PINGREQ and self.holds_pings and not self.refused_at:
+            self.held += bytes([PINGRESP << 4, 0])
+            return bytes([PUBACK << 4, 2, 0, 1])  # The client ignores it.
         if first >> 4 == PUBREL and body[:2] not in self.unreleased:
             return bytes([PUBCOMP << 4, 3, *body[:2], ID_NOT_FOUND])
         if first >> 4 == PUBREL:
@@ -48,7 +52,8 @@ class Proxy(StrictProxy):
             return None
         self.refused_at.append(time.monotonic())
         if self.disconnects:
-            return bytes([DISCONNECT << 4, 2, code, 0])
+            held, self.held = self.held, b""
+            return held + bytes([DISCONNECT << 4, 2, code, 0])
         return bytes([(PUBACK if qos == 1 else PUBREC) << 4, 3, *packet_id, code])
 
 
@@ -162,6 +167,7 @@ def test_a_disconnect_loses_only_the_first_qos_0_output(scene):
     scene.send([0])
     scene.wait_received([0])
     time.sleep(1.1)  # The next input then causes a ping.
+    scene.proxy.holds_pings = True
     scene.send([1])
     wait_until(lambda: scene.proxy.connects_after_refusal, 30, "the next connection")
     scene.send([2])
