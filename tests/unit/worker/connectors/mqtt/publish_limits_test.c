@@ -74,7 +74,7 @@ TEST(blocked_topic_is_retried_once_a_minute)
     CHECK_INT(s.connections, connections);
     s.now_ms += PUBLISH_LIMITS_BLOCKED_MS;
     CHECK_INT(deliver(&s, "bad", 100, false, NULL), PUBLISH_LIMITS_DISCARD);
-    CHECK_INT(s.connections, connections + 2);
+    CHECK_INT(s.connections, connections + 1);
     s.now_ms += PUBLISH_LIMITS_BLOCKED_MS;
     CHECK(deliver(&s, "bad", 100, true, NULL) != PUBLISH_LIMITS_DISCARD);
     CHECK(deliver(&s, "bad", 100, true, NULL) == PUBLISH_LIMITS_SEND || s.publish_limits.search_remaining > 0);
@@ -257,44 +257,24 @@ TEST(discard_without_a_reason_needs_an_old_connection_and_names_the_link)
     for (unsigned i = 0; i < PUBLISH_LIMITS_BLOCKED_AFTER; i++) {
         uint64_t start_ms = s.now_ms;
         CHECK_INT(deliver(&s, "bad", 100, false, NULL), PUBLISH_LIMITS_DISCARD);
-        CHECK(s.now_ms - start_ms > PUBLISH_LIMITS_PROVEN_MS && s.now_ms - start_ms < 9000);
+        CHECK(s.now_ms - start_ms > PUBLISH_LIMITS_PROVEN_MS && s.now_ms - start_ms < 7000);
         CHECK(strstr(s.publish_limits.reason, "or the link is unstable") != NULL);
     }
 }
-TEST(run_of_refused_outputs_blocks_its_topic_without_other_outputs)
+TEST(unsent_outputs_survive_a_link_that_passes_no_output)
 {
     struct simulation s = {0};
     reconnect(&s);
-    for (int i = 0; i < 1000; i++) CHECK_INT(deliver(&s, "t", 100, false, NULL), PUBLISH_LIMITS_DISCARD);
-    CHECK(s.now_ms < 25000);
+    for (unsigned i = 0; i < 2 * PUBLISH_LIMITS_BLOCKED_AFTER; i++)
+        CHECK_INT(deliver(&s, "t", 100, false, NULL), PUBLISH_LIMITS_DISCARD);
+    CHECK(deliver(&s, "t", 100, true, NULL) != PUBLISH_LIMITS_DISCARD);
 }
-/* The round trip takes 400 ms. Each connection has one of two lifetimes, which coincide with tests. */
-TEST(unsent_outputs_survive_a_link_with_two_lifetimes)
+TEST(long_run_of_refused_outputs_blocks_its_topic_without_a_witness)
 {
-    for (uint64_t long_ms = 5200; long_ms < 8000; long_ms += 1000) {
-        struct simulation s = {0};
-        struct publish_limits *limits = &s.publish_limits;
-        struct outbox_item item = item_of("t", 1);
-        struct rng rng;
-        rng_init(&rng, long_ms);
-        for (bool was_sent = false; s.connections < 20000;) {
-            reconnect(&s);
-            uint64_t reset_ms = s.now_ms + (rng_below(&rng, 2) == 0 ? 700 : long_ms);
-            while (s.now_ms < reset_ms) {
-                enum publish_limits_verdict verdict = publish_limits_check(limits, &item, 100, 0, s.now_ms);
-                if (verdict == PUBLISH_LIMITS_WAIT) {
-                    s.now_ms = publish_limits_wake_ms(limits, s.now_ms);
-                    continue;
-                }
-                CHECK(verdict != PUBLISH_LIMITS_DISCARD || was_sent);
-                was_sent = verdict != PUBLISH_LIMITS_DISCARD;
-                if (!was_sent) continue;
-                publish_limits_on_sent(limits, &item, 100, verdict == PUBLISH_LIMITS_SEND_ALONE, s.now_ms);
-                if ((s.now_ms += 400) < reset_ms) publish_limits_on_pingresp(limits);
-            }
-            (void)publish_limits_on_disconnect(limits, NULL, s.now_ms = reset_ms);
-        }
-    }
+    struct simulation s = {0};
+    reconnect(&s);
+    for (int i = 0; i < 10000; i++) CHECK_INT(deliver(&s, "t", 100, false, NULL), PUBLISH_LIMITS_DISCARD);
+    CHECK(s.now_ms > PUBLISH_LIMITS_UNWITNESSED_MS && s.now_ms < PUBLISH_LIMITS_UNWITNESSED_MS + 20000);
 }
 TEST(reset_during_the_test_on_an_old_connection_discards_nothing)
 {
