@@ -246,7 +246,8 @@ def test_trace_follows_window_results_to_the_response(cluster):
 
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Hook) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        hook = {"name": "hook", "connector_type": "http", "params": {"url": f"http://127.0.0.1:{server.server_port}/"}}
+        params = {"url": f"http://127.0.0.1:{server.server_port}/", "reject_status": "400"}
+        hook = {"name": "hook", "connector_type": "http", "params": params}
         assert cluster.api().post("connectors/test", hook).json["ok"]
         cluster.api().post("connectors", hook)
         deploy(cluster, SOURCE + "stream W = In.partition_by(k).window(100ms).aggregate(k, n: count()).to(hook)")

@@ -48,7 +48,7 @@ def test_only_operators_see_the_event_data_in_errors(tmp_path):
         db.admin("GRANT CREATE ON SCHEMA public TO perun")
         db.sql(f"CREATE TABLE numbers (n int); CREATE TABLE names AS SELECT '{DATA}' AS name")
         cluster.add_mqtt_connector()
-        scene.put_connector("web", "http", {"url": web.url})
+        scene.put_connector("web", "http", {"url": web.url, "reject_status": "400"})
         scene.put_connector("db", "postgres", db.params(sslmode="disable"))
         scene.put_connector("log", "nats", log.params())
         pipelines = [{"name": name, "source": source, **SETTINGS.get(name, {})} for name, source in RULES.items()]

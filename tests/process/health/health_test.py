@@ -78,7 +78,7 @@ class Rule(contextlib.ExitStack):
         self.port = broker.port
         return broker
 
-    def web_server(self, respond):
+    def web_server(self, respond, params=""):
         """Declares the connector `web`. respond() returns the status of each response."""
 
         class Handler(http.server.BaseHTTPRequestHandler):
@@ -91,7 +91,8 @@ class Rule(contextlib.ExitStack):
         server = self.enter_context(http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler))
         threading.Thread(target=server.serve_forever, daemon=True).start()
         self.callback(server.shutdown)
-        self.declarations = f'connector web = http(url: "http://127.0.0.1:{server.server_port}/", timeout_ms: 120000)\n'
+        url = f"http://127.0.0.1:{server.server_port}/"
+        self.declarations = f'connector web = http(url: "{url}", timeout_ms: 120000{params})\n'
 
     def deploy(self, source, params="", runs=True, query="", **spec):
         connector = f'connector mq = mqtt(host: "127.0.0.1", port: {self.port}{params})\n'
@@ -450,7 +451,7 @@ def wrong_clocks(rule):
 @scenario
 def rejecting_sink(rule):
     status = 400
-    rule.web_server(lambda: status)
+    rule.web_server(lambda: status, ', reject_status: "400"')
     rule.deploy(FROM + ".to(web)")
     rule.publish({}, {})
     rule.expect("outputs_rejected", "400", 2)
@@ -1084,7 +1085,7 @@ def test_the_note_about_qos_0_stays_acknowledged_after_failovers():
 def test_two_refusals_are_critical_for_a_minute(rule):
     status, later = 400, rule.folder / "later"
     rule.add_worker("w1", skipped_time(later, 55))
-    rule.web_server(lambda: status)
+    rule.web_server(lambda: status, ', reject_status: "400"')
     rule.deploy(FROM + ".to(web)")
     rule.publish({}, {})
     rule.expect("sink_failing", "400")
@@ -1101,7 +1102,7 @@ def test_two_refusals_are_critical_for_a_minute(rule):
 def test_three_refusals_stay_critical(rule):
     later = rule.folder / "later"
     rule.add_worker("w1", skipped_time(later, 61))
-    rule.web_server(lambda: 400)
+    rule.web_server(lambda: 400, ', reject_status: "400"')
     rule.deploy(FROM + ".to(web)")
     rule.publish({}, {}, {})
     rule.expect("outputs_lost", "400", 3)

@@ -328,7 +328,7 @@ def test_a_test_message_hides_restricted_details_from_an_admin_key(tmp_path, bro
     (tmp_path / "site/hook.vpl").write_text('stream Hook = In.from(plant, topic: "in/hook").to(hook)')
     (tmp_path / "url").write_text(receiver.urls["PERUN_NOTIFY"] + "\n")
     with Webhook(lambda request: (400, {}, request.body.decode())) as sink:
-        write_connector(tmp_path, "hook", "http", url=sink.url)
+        write_connector(tmp_path, "hook", "http", url=sink.url, reject_status="400")
         with RunProcess(tmp_path, "site", "--api-key", KEYS["admin"]) as site:
 
             def doctor(*argv, **variables):
