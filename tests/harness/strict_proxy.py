@@ -7,7 +7,7 @@ import time
 from .broker import Bridge
 
 PUBLISH, PUBACK, PUBREC, PUBCOMP, SUBSCRIBE, SUBACK, DISCONNECT = 3, 4, 5, 7, 8, 9, 14
-NOT_AUTHORIZED, QUOTA_EXCEEDED = 0x87, 0x97
+NOT_AUTHORIZED, ID_NOT_FOUND, QUOTA_EXCEEDED = 0x87, 0x92, 0x97
 
 
 def read_packets(source):
@@ -44,6 +44,7 @@ class StrictProxy(Bridge):
         self.refuse, self.disconnects, self.refusals = lambda: 0, False, 0
         self.subscribe_codes = []  # The reason codes for the next subscriptions.
         self.forbidden, self._refused = set(), {}
+        self.unknown_ids = set()  # The next PUBCOMP for each of these packet ids reports that it was not found.
         self.most_in_flight, self._in_flight, self._lock = 0, {}, threading.Lock()
 
     def _forward(self, source, sink, is_to_target):
@@ -58,6 +59,9 @@ class StrictProxy(Bridge):
                     elif head[0] >> 4 == SUBACK:
                         refused = self._refused.pop((client, body[:2]), ())
                         body = bytes(NOT_AUTHORIZED if at - 3 in refused else byte for at, byte in enumerate(body))
+                    elif head[0] >> 4 == PUBCOMP and not is_to_target and body[:2] in self.unknown_ids:
+                        self.unknown_ids.discard(body[:2])
+                        head, body = bytes([head[0], 3]), bytes([*body[:2], ID_NOT_FOUND])
                     response = self._respond(head[0], body, in_flight) if is_to_target else None
                     if not is_to_target and head[0] >> 4 in (PUBACK, PUBCOMP):
                         in_flight.discard(body[:2])

@@ -169,6 +169,24 @@ def test_corrected_rule_passes_its_malformed_backlog(scene, keys, padding):
     assert delivered[-2:] == [count, count + 1] and (len(delivered) == 2 or padding > 0)
 
 
+@pytest.mark.parametrize("second", ["partial", "expired"])
+def test_scan_passes_an_output_that_cannot_be_a_preview(scene, second):
+    def respond(request):
+        return (400, {}, "partial write") if request.events[0]["seq"] == 1 else refuse_bad(request)
+
+    server = scene.enter_context(Webhook(respond))
+    scene.put_connector("hook", "http", {"url": server.url})
+    expires = ", expires: 1s" if second == "expired" else ""
+    scene.deploy_program(
+        f'stream In = Reading.from(mq, topic: "{scene.name}")\n'
+        f"stream Second = In.where(seq == 1).to(hook{expires})\n"
+        "stream Others = In.where(seq != 1).to(hook)"
+    )
+    scene.publish(make_events(5, 1, lambda seq: seq == 0))
+    wait_until(lambda: len(server.events()) >= 3, 30, "the good events")
+    assert [event["seq"] for event in server.events()] == [2, 3, 4] and letters(scene, 1)[0] == 0
+
+
 def test_partial_write_of_influxdb_needs_no_later_output(scene):
     start(scene, ".to(hook)", lambda request: (400, {}, '{"error":"partial write: field type conflict dropped=1"}'))
     scene.publish(make_events(1))

@@ -11,10 +11,10 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Sink
 from tests.harness.process import wait_until
 from tests.harness.sink_scene import SinkScene
-from tests.harness.strict_proxy import DISCONNECT, PUBACK, PUBCOMP, PUBLISH, PUBREC, StrictProxy
+from tests.harness.strict_proxy import DISCONNECT, PUBACK, PUBLISH, PUBREC, StrictProxy
 
 CONNECT, PUBREL, PINGREQ, PINGRESP, DUP = 1, 6, 12, 13, 8
-UNSPECIFIED, NOT_WILLING, ID_NOT_FOUND, RECEIVE_MAXIMUM_EXCEEDED = 0x80, 0x83, 0x92, 0x93
+UNSPECIFIED, NOT_WILLING, RECEIVE_MAXIMUM_EXCEEDED = 0x80, 0x83, 0x93
 
 
 class Proxy(StrictProxy):
@@ -34,9 +34,8 @@ class Proxy(StrictProxy):
         if first >> 4 == PINGREQ and self.holds_pings and not self.refused_at:
             self.held += bytes([PINGRESP << 4, 0])
             return bytes([PUBACK << 4, 2, 0, 1])  # The client ignores it.
-        if first >> 4 == PUBREL and body[:2] not in self.unreleased:
-            return bytes([PUBCOMP << 4, 3, *body[:2], ID_NOT_FOUND])
-        if first >> 4 == PUBREL:
+        if first >> 4 == PUBREL:  # It is always forwarded, because the broker may have missed an earlier one.
+            (self.unknown_ids.discard if body[:2] in self.unreleased else self.unknown_ids.add)(body[:2])
             self.unreleased.discard(body[:2])
         if first >> 4 != PUBLISH or b'{"seq"' not in body:
             return None

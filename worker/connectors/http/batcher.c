@@ -231,6 +231,9 @@ static struct refusals_choices find_previews(const struct batcher *batcher, bool
         if (at->rank <= streak->scanned_rank || refusals_of(&batcher->refusals, at->key).rank == at->rank ||
             !may_preview(batcher, *at, only_without_key))
             continue;
+        struct outbox_item item;
+        outbox_get(batcher->outbox, at->position, &item);
+        if (outbox_item_is_expired(&item)) continue;
         bool was_previewed = batcher_was_previewed(batcher, *at);
         if (!was_previewed || streak->has_scouted) choices.newest = at->rank;
         if (was_previewed) continue;

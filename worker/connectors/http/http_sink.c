@@ -216,9 +216,7 @@ static void on_delivered(struct http_sink *sink, struct sink_request *request)
 
 static void on_rejected(struct http_sink *sink, struct batch *batch, const char *reason)
 {
-    if (batch_is_preview(batch)) {
-        batcher_put_back(&sink->batcher, batch);
-    } else if (batch->to - batch->from > 1) {
+    if (batch->to - batch->from > 1) {
         batch_split_part(batch);
     } else if (sink->phase == HTTP_DRAINING && sink->queue.base.has_successor) {
         sink->drain_until_ms = 0; /* The dead letter target may be closed already, so leave this to the successor. */
@@ -347,6 +345,8 @@ static void on_transfer_done(struct transfers *set, struct transfer *transfer, C
     struct request_result result = sink_request_result(request, &sink->context, code, &reason);
     if (sink->phase == HTTP_DRAINING) (void)uv_timer_again(&sink->timer);
     sink_queue_wake(&sink->queue);
+    /* A preview is discarded only in its turn. */
+    if (result.outcome == REQUEST_REJECTED && batch_is_preview(&request->batch)) result.outcome = REQUEST_INVALID;
     switch (result.outcome) {
     case REQUEST_DELIVERED: on_delivered(sink, request); break;
     case REQUEST_REJECTED: on_rejected(sink, &request->batch, text_builder_cstr(&reason)); break;

@@ -144,7 +144,7 @@ bool throttle_on_delivered(struct throttle *throttle, struct outbox *outbox, uin
     if (is_pending(outbox, suspect_rank(throttle)) &&
         refusals_is_due(refusals, (struct refusals_output){suspect_rank(throttle), KEY_IN_TURN}, now_ms))
         throttle->resume_ms = 0;
-    bool stays = is_preview && record_at(outbox, position - outbox->base)->delivery == 1;
+    bool stays = is_preview && record_at(outbox, position - outbox->base)->delivery != DELIVERY_EXACTLY_ONCE;
     throttle->refused += stays;
     if (!stays) mqtt_outbox_supersede(outbox, position);
     return !stays;

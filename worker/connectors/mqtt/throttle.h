@@ -9,7 +9,7 @@
  *
  * A reason code of the class MQTT_EITHER can also mean that the broker will never accept the output. The rule in
  * refusals.h decides that for the oldest refused output, the suspect. The rank of an output is its position plus one.
- * An accepted preview stays in the outbox only at QoS 1, because the other levels must not be delivered twice.
+ * An accepted preview stays in the outbox unless it has QoS 2, which must not be delivered twice.
  *
  * This module does no I/O. All times must come from the same clock. */
 #pragma once

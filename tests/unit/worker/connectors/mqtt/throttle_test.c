@@ -59,3 +59,19 @@ TEST(outputs_arrive_in_order_and_near_the_rate_limit_at_any_distance)
         CHECK_INT(outcome.reordered, 0);
     }
 }
+/* Otherwise a direct pipeline whose window is full would have no output with which to confirm a scout. */
+TEST(an_acknowledged_preview_can_be_repeated_unless_it_has_qos_2)
+{
+    for (uint8_t qos = 0; qos <= 2; qos++) {
+        struct outbox outbox = {0};
+        struct connection_publication publication = {.topic = TEXT("t"), .delivery = qos};
+        outbox_append(&outbox, &publication);
+        uint64_t position = outbox_end(&outbox);
+        outbox_append(&outbox, &publication);
+        struct throttle throttle = {.preview = position + 1, .disconnects = true};
+        throttle_seek(&throttle, &outbox, position);
+        outbox_sent(&outbox);
+        CHECK_INT(throttle_on_delivered(&throttle, &outbox, position, 1), qos == 2);
+        outbox_free(&outbox);
+    }
+}
