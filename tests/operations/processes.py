@@ -31,7 +31,7 @@ class ProcessCluster(contextlib.ExitStack):
         if certificates:
             create_ca(certificates)
         self.broker = self.enter_context(MqttServer(self.folder, certificates))
-        self.servers = {"broker": self.broker}
+        self.servers, self.tick_end_s = {"broker": self.broker}, 0
         for name, server_type in SERVERS.items():
             if any(name in servers_of(rule) for rule in self.deployment.rules):
                 self.servers[name] = self.enter_context(server_type(self.folder))
@@ -68,7 +68,7 @@ class ProcessCluster(contextlib.ExitStack):
             self.on_output(message)
 
     def run(self, seconds):
-        end = self.now() + seconds
+        self.tick_end_s = end = self.now() + seconds
         for server in self.servers.values():
             self._poll(server)
         self.broker.exchange(0)
@@ -83,8 +83,9 @@ class ProcessCluster(contextlib.ExitStack):
         self.servers[server].publish(topic, payload, *options)
 
     def is_test_behind(self):
-        """True while inputs wait in the test's own MQTT connection, which all pipelines share."""
-        return len(self.broker.session.queue) > 1000
+        """True while inputs wait in the test's own MQTT connection, which all pipelines share. Also true after a tick
+        that overran by seconds, during which the test neither published inputs nor read most sinks."""
+        return len(self.broker.session.queue) > 1000 or self.now() > self.tick_end_s + 3
 
     def api(self, node):
         return self.nodes[node].api
