@@ -253,10 +253,11 @@ def suite_jobs(suite, build):
             simulated = [run, "sim", "--steps", "15", "--keys", "100", "500"]
             # The deployment of this seed has every source and sink.
             real = [run, "processes", *"--seed 531 --fanout 3 --tls on --duration 30 --keys 500 --outage 5".split()]
-            processes = Job(suite, build, {"operations, processes": real}, ["perun"])
+            # Its load and its oracle need more than one core, so it cannot keep up beside other clusters.
+            processes = Job(suite, build, {"operations, processes": real}, ["perun"], is_exclusive=True)
             # `perun run` forks while its console threads start, and its children then inherit a lock of ASan.
             if build == "asan":
-                return [dataclasses.replace(processes, is_exclusive=True)]
+                return [processes]
             site = [run, "site", *"--seed 52 --steps 4 --rules 2 --keys 100 --sinks remote_qos2 --only".split()]
             site += "rename_file break_file rollback save_mistyped_sink kill_site kill_child".split()
             targets = "perun", "sim_server"
