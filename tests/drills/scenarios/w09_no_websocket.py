@@ -73,6 +73,7 @@ def run(drill):
             rig.load.wait_after(range(rig.load.topics), time.monotonic_ns())
             # Some workers are declared lost before they reconnect over REST, which triggers failovers.
             rig.wait_settled()
+            rig.wait_drained()
             victim = rig.loaded_worker()
             crash_over_rest(drill, rig, victim, rig.topics_of(victim.id))
             start_over_rest(drill, rig, victim)
