@@ -453,7 +453,7 @@ TEST(a_finding_that_exceeds_a_message_by_itself_is_truncated)
 
 TEST(findings_and_recoveries_that_do_not_fit_follow_in_later_messages)
 {
-    char kinds[90][64], line[128];
+    char kinds[90][80], line[128];
     OWNED(play) play = {0};
     for (int i = 0; i < 90; i++) {
         snprintf(kinds[i], sizeof kinds[i], "problem %02d, which has a description of the usual length", i);
