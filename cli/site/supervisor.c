@@ -16,6 +16,7 @@
 
 #include "cli/ui/screen.h"
 #include "common/base/clock.h"
+#include "common/base/console.h"
 #include "common/base/file.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
@@ -286,6 +287,7 @@ void supervisor_wait(struct supervisor *supervisor, int timeout_ms)
 
 void supervisor_report_ready(void)
 {
+    console_flush(); /* The supervisor's announcement must follow the lines that this child has queued. */
     (void)kill(getppid(), SIGUSR1);
 }
 

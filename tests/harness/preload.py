@@ -166,6 +166,11 @@ def fast_waits(process_name, trigger):
     }
 
 
+def slow_console(process_name):
+    """Returns an environment in which the process with this name takes 50 ms for each write to standard error."""
+    return {"LD_PRELOAD": _build_library("slow_console.c"), "SLOW_CONSOLE_PROCESS": process_name}
+
+
 def slow_lookup(delay):
     """Returns an environment in which names that end in .test resolve to 127.0.0.1, after the number of seconds in the
     file `delay`. Names that end in .dead.test fail after that time."""

@@ -20,7 +20,7 @@ from tests.harness.certificates import NEW_KEY, client_context, create_ca, opens
 from tests.harness.cluster import RELAXED_PINGS, Broker, binary
 from tests.harness.http import Api
 from tests.harness.load import Source, new_client
-from tests.harness.preload import faulty_sin
+from tests.harness.preload import faulty_sin, slow_console
 from tests.harness.process import Process, free_port, wait_until
 from tests.harness.run_process import RunProcess
 from tests.harness.stateful import PROGRAM, RATE, Results, cut_power, differences, finish
@@ -96,7 +96,7 @@ def save(site, path, text, reaction):
 
 def test_starter_folder_passes_its_test_and_raises_an_alarm(tmp_path, plant):
     assert "ok   site/too-hot.evt" in perun(tmp_path, "test", "site").stdout
-    with RunProcess(tmp_path, "site") as site:
+    with RunProcess(tmp_path, "site", env=slow_console("perun-apply")) as site:
         assert [line for line in site.lines if " info: " not in line] == [
             f"Dashboard: {site.url}",
             f"For other commands: export PERUN_SERVER={site.url}",
