@@ -1,4 +1,5 @@
 """Tests the reason codes that can concern one output or all of them, and the QoS 2 rules of EMQX."""
+import base64
 import collections
 import json
 import time
@@ -14,6 +15,7 @@ from tests.harness.sink_scene import SinkScene
 from tests.harness.strict_proxy import DISCONNECT, PUBACK, PUBLISH, PUBREC, StrictProxy
 
 CONNECT, PUBREL, PINGREQ, PINGRESP, DUP = 1, 6, 12, 13, 8
+RESET = -1  # Instead of a reason code.
 UNSPECIFIED, NOT_WILLING, RECEIVE_MAXIMUM_EXCEEDED = 0x80, 0x83, 0x93
 
 
@@ -50,6 +52,10 @@ class Proxy(StrictProxy):
             self.unreleased |= {packet_id} if qos == 2 else set()
             return None
         self.refused_at.append(time.monotonic())
+        if code == RESET:
+            raise ConnectionResetError
+        if qos == 0 and not self.disconnects:
+            return bytes([PUBACK << 4, 2, 0, 1])  # The output is dropped, and the client ignores this.
         if self.disconnects:
             held, self.held = self.held, b""
             return held + bytes([DISCONNECT << 4, 2, code, 0])
@@ -76,6 +82,16 @@ class Scene(SinkScene):
         self.deploy_program(
             f'stream S = E.from({self.name}, topic: "{self.name}"){".distinct(seq)" if has_feed else ""}.emit(seq)'
             f'.to({self.name}, topic: "{self.topic}", qos: {qos}, retain: true, payload: {{seq: seq}})'
+        )
+
+    def run_mixed(self, client, others):
+        """Every tenth output has QoS 1. The others have the given parameters."""
+        self.put_connector(self.name, "mqtt", {"host": "127.0.0.1", "port": self.proxy.port, "client": client})
+        sink = f'.to({self.name}, topic: "{self.topic}", payload: {{seq: seq}}, '
+        self.deploy_program(
+            f'stream In = E.from({self.name}, topic: "{self.name}").distinct(seq)\n'
+            f"stream Alarms = In.where(seq % 10 == 0){sink}qos: 1)\n"
+            f"stream Others = In.where(seq % 10 != 0){sink}{others})"
         )
 
     def send(self, numbers):
@@ -136,6 +152,40 @@ def test_nothing_is_discarded_while_the_broker_refuses_everything(scene, qos, di
     wait_until(lambda: len(scene.received) >= len(expected), 60, "the outputs")
     assert scene.received == expected
     assert scene.retained() == 3 and not scene.letters.events()
+
+
+@pytest.mark.parametrize("client", ["native", "paho"])
+@pytest.mark.parametrize("others", ["qos: 0", "qos: 1, expires: 1s"])
+def test_a_scan_passes_outputs_that_get_no_response(scene, client, others):
+    scene.proxy.code_for = lambda seq: NOT_WILLING if seq == 0 else 0
+    scene.run_mixed(client, others)
+    scene.send([0])
+    wait_until(lambda: scene.proxy.attempts[0] > 1, 30, "the second refusal")
+    scene.publish([{"seq": seq} for seq in range(1000) if seq % 10] + [{"seq": 1000}, {"seq": 1010}])
+    wait_until(lambda: {1000, 1010} <= set(scene.received), 14, "the alarms, before a scout is due")
+    scene.wait_letters(1)
+    assert len(scene.received) == len(set(scene.received))
+
+
+def test_a_written_qos_0_output_does_not_single_out_refused_ones(scene):
+    scene.proxy.code_for = lambda seq: UNSPECIFIED
+    scene.run_mixed("paho", "qos: 0")
+    scene.send([0])
+    wait_until(lambda: scene.proxy.attempts[0] > 1, 30, "the second refusal")
+    scene.publish([{"seq": seq} for seq in range(1, 50)])
+    wait_until(lambda: scene.letters.events() or scene.proxy.attempts[0] > 14, 60, "many refusals")
+    scene.proxy.code_for = lambda seq: 0
+    scene.wait_received(range(0, 50, 10))
+    assert not scene.letters.events()
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+def test_resets_cost_only_the_tested_outputs_of_an_input(scene, qos):
+    scene.proxy.code_for = lambda seq: RESET if seq < 2 else 0
+    scene.run(qos)
+    scene.publish([{"seq": seq} for seq in range(20)])
+    scene.wait_received(range(2, 20))
+    assert [json.loads(base64.b64decode(letter["payload"]))["seq"] for letter in scene.wait_letters(2)] == [0, 1]
 
 
 def test_one_qos_2_output_passes_a_long_run_of_unwanted_ones(scene):

@@ -64,6 +64,9 @@ static uint64_t choose_preview(struct throttle *throttle, const struct outbox *o
     for (size_t at = outbox->head; at < outbox->end; at += record_at(outbox, at)->length) {
         uint64_t rank = outbox->base + at + 1;
         if (rank <= suspect_rank(throttle) || rank <= streak->scanned_rank || !is_pending(outbox, rank)) continue;
+        struct outbox_item item;
+        outbox_get(outbox, rank - 1, &item);
+        if (outbox_item_is_expired(&item)) continue;
         bool was_previewed = throttle_was_previewed(throttle, rank - 1);
         if (!was_previewed || streak->has_scouted) choices.newest = rank;
         if (was_previewed) continue;
@@ -170,7 +173,6 @@ bool throttle_admits(struct throttle *throttle, struct outbox *outbox, uint64_t 
         outbox_rewind(outbox);
         throttle->refused = 0;
     }
-    if (throttle->disconnects && outbox->withheld > 0) return false; /* See struct client_kept_input. */
     if (throttle->preview != 0 && !is_pending(outbox, throttle->preview)) throttle->preview = 0;
     if (throttle->preview != 0) return outbox->sent == 0;
     /* Whether a preview must be sent again depends on the responses to all earlier outputs. */
@@ -182,7 +184,7 @@ bool throttle_peek(const struct throttle *throttle, const struct outbox *outbox,
 {
     if (!outbox_peek(outbox, out)) return false;
     if (throttle->preview != 0) outbox_get(outbox, throttle->preview - 1, out);
-    if (throttle->disconnects && out->delivery == 0) out->delivery = 1;
+    if ((throttle->disconnects || throttle->preview != 0) && out->delivery == 0) out->delivery = 1;
     return true;
 }
 

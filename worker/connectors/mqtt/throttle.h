@@ -37,8 +37,8 @@ void throttle_on_refused(struct throttle *throttle, uint64_t now_ms);
  * is that of the refused output, or UINT64_MAX for a DISCONNECT. Returns true if the caller must discard the output at
  * *position. */
 bool throttle_on_code(struct throttle *throttle, struct connection *connection, int code, uint64_t *position);
-void throttle_on_accepted(struct throttle *throttle, uint64_t now_ms); /* Also call it for a permanent refusal. */
-/* Call when the broker has taken an output. Returns false for a preview that must stay in the outbox. */
+void throttle_on_accepted(struct throttle *throttle, uint64_t now_ms); /* Also for a permanent refusal or QoS 0. */
+/* Call when the broker has acknowledged an output. Returns false for a preview that must stay in the outbox. */
 bool throttle_on_delivered(struct throttle *throttle, struct outbox *outbox, uint64_t position, uint64_t now_ms);
 void throttle_on_down(struct throttle *throttle); /* Call after outbox_rewind. */
 /* True if the outbox must take further outputs although some are waiting, so that there is one to preview. */
@@ -46,7 +46,7 @@ bool throttle_needs_outputs(const struct throttle *throttle);
 
 /* True if another output may be sent now. Rewinds the outbox once only refused outputs remain in flight. */
 bool throttle_admits(struct throttle *throttle, struct outbox *outbox, uint64_t now_ms);
-/* Like outbox_peek, but prefers a preview. */
+/* Like outbox_peek, but prefers a preview. That has at least QoS 1, because only a response is evidence. */
 bool throttle_peek(const struct throttle *throttle, const struct outbox *outbox, struct outbox_item *out);
 /* Call before outbox_sent, with the position from throttle_peek. */
 void throttle_seek(struct throttle *throttle, struct outbox *outbox, uint64_t position);

@@ -52,6 +52,7 @@ struct paho_slot { /* The callback context of a publication in flight. */
     struct paho_link *link;
     uint64_t position; /* Outbox position. */
     uint32_t next_free;
+    uint8_t qos; /* As sent. */
 };
 struct paho_link {
     void *handle; /* MQTTAsync, or NULL */
