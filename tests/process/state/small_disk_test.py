@@ -77,8 +77,11 @@ class Site:
     def conditions(self, name):
         return {c["type"]: c for c in self.cluster.api().get(f"pipelines/{name}/p").json["conditions"]}
 
+    def backlogs(self, name):
+        return self.cluster.api().get(f"pipelines/{name}/p").json.get("backlogs", [])
+
     def count_waiting(self, name):
-        return sum(each["records"] for each in self.cluster.api().get(f"pipelines/{name}/p").json.get("backlogs", []))
+        return sum(each["records"] for each in self.backlogs(name))
 
     def drain(self, name):
         """Returns the numbers of the results that never arrived, after checking that they were counted."""
@@ -126,6 +129,8 @@ def test_inputs_of_a_paused_rule_leave_the_reserve_at_full_speed(site):
         for seq in range(900):  # All of them fit into the broker's queue.
             event = {"event_type": "E", "seq": seq, "blob": "x" * 600000}
             source.client.publish("in", json.dumps(event), qos=1)
+            if seq == 10:  # A backlog that is larger at the worker's first measurement of the disk keeps its size.
+                wait_until(lambda: any(each["buffer_percent"] for each in site.backlogs("g")), what="the disk budget")
 
         def count_lost():
             return site.conditions("g").get("inputs_lost", {}).get("count", 0)
