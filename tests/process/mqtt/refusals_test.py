@@ -1,7 +1,9 @@
 """Tests the reason codes that can concern one output or all of them, and the QoS 2 rules of EMQX."""
 import base64
 import collections
+import contextlib
 import json
+import threading
 import time
 
 import paho.mqtt.subscribe
@@ -12,7 +14,8 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Sink
 from tests.harness.process import wait_until
 from tests.harness.sink_scene import SinkScene
-from tests.harness.strict_proxy import DISCONNECT, PUBACK, PUBLISH, PUBREC, StrictProxy
+from tests.harness.strict_proxy import DISCONNECT, PUBACK, PUBLISH, PUBREC, StrictProxy, read_packets
+from tests.process.mqtt.bad_link_test import shut_down
 
 CONNECT, PUBREL, PINGREQ, PINGRESP, DUP = 1, 6, 12, 13, 8
 RESET = -1  # Instead of a reason code.
@@ -62,10 +65,43 @@ class Proxy(StrictProxy):
         return bytes([(PUBACK if qos == 1 else PUBREC) << 4, 3, *packet_id, code])
 
 
+class AwkwardProxy(StrictProxy):
+    """Resets the connection on output 100, directly after it has passed on a late PINGRESP. Like some brokers, it reuses
+    one packet id, so only one input may be in flight. With `loses_input`, it resets instead of delivering the next."""
+
+    def __init__(self, target):
+        super().__init__(target)
+        self.loses_input, self.delays_pings, self.acknowledged = False, False, 0
+        self._is_testing, self._input_id = threading.Event(), b""
+
+    def _forward(self, source, sink, is_to_target):
+        with contextlib.suppress(OSError):
+            for head, body in read_packets(source):
+                kind = head[0] >> 4
+                if is_to_target and kind == PUBLISH and b'{"seq":100' in body:
+                    self._is_testing.set()
+                    time.sleep(0.05)
+                    break
+                if kind == PINGRESP and self.delays_pings:
+                    self._is_testing.clear()
+                    self._is_testing.wait(1.2)
+                if not is_to_target and kind == PUBLISH and head[0] & 6:
+                    if self.loses_input:
+                        self.loses_input = False
+                        break
+                    at = 2 + int.from_bytes(body[:2], "big")
+                    self._input_id, body = body[at : at + 2], body[:at] + b"\0\7" + body[at + 2 :]
+                if is_to_target and kind == PUBACK:
+                    body = self._input_id + body[2:]
+                sink.sendall(head + body)
+                self.acknowledged += is_to_target and kind == PUBACK
+        shut_down(source, sink)
+
+
 class Scene(SinkScene):
-    def __init__(self, cluster):
+    def __init__(self, cluster, proxy_class=Proxy):
         super().__init__(cluster)
-        self.proxy, self.topic, self.received = Proxy(cluster.broker.port).open(), f"{self.name}/out", []
+        self.proxy, self.topic, self.received = proxy_class(cluster.broker.port).open(), f"{self.name}/out", []
         sink = Sink(cluster.broker.port, [self.topic], client_id=f"{self.name}-sink")
         sink.client.message_callback_add(
             self.topic, lambda _c, _d, m: self.received.append(json.loads(m.payload)["seq"])
@@ -179,13 +215,30 @@ def test_a_written_qos_0_output_does_not_single_out_refused_ones(scene):
     assert not scene.letters.events()
 
 
-@pytest.mark.parametrize("qos", [0, 1])
-def test_resets_cost_only_the_tested_outputs_of_an_input(scene, qos):
-    scene.proxy.code_for = lambda seq: RESET if seq < 2 else 0
+@pytest.mark.parametrize("qos, unwanted", [(0, [0, 1]), (1, [0, 50])])
+def test_resets_cost_only_the_tested_outputs_of_an_input(scene, qos, unwanted):
+    scene.proxy.code_for = lambda seq: RESET if seq in unwanted else 0
     scene.run(qos)
-    scene.publish([{"seq": seq} for seq in range(20)])
-    scene.wait_received(range(2, 20))
-    assert [json.loads(base64.b64decode(letter["payload"]))["seq"] for letter in scene.wait_letters(2)] == [0, 1]
+    scene.publish([{"seq": seq} for seq in range(60)])
+    scene.wait_received(set(range(60)) - set(unwanted))
+    assert [json.loads(base64.b64decode(letter["payload"]))["seq"] for letter in scene.wait_letters(2)] == unwanted
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+def test_a_tested_output_becomes_a_dead_letter_and_costs_no_later_input(plant, qos):
+    with Scene(plant, AwkwardProxy) as scene:
+        scene.proxy.delays_pings = qos == 0
+        scene.run(qos)
+        scene.send([100])  # Its output is the longest, so the suspect remains.
+        scene.wait_letters(1)
+        scene.proxy.delays_pings = False
+        if qos == 1:
+            wait_until(lambda: scene.proxy.acknowledged == 1, 30, "the first acknowledgement")
+            scene.publish({"seq": 1})
+            wait_until(lambda: scene.proxy.acknowledged == 2, 30, "the second acknowledgement")
+            scene.proxy.loses_input = True
+            scene.publish({"seq": 1})
+            wait_until(lambda: scene.received == [1, 1], 30, "both equal inputs")
 
 
 def test_one_qos_2_output_passes_a_long_run_of_unwanted_ones(scene):
