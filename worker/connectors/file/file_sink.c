@@ -272,6 +272,7 @@ static struct connection *sink_new(const struct connection_options *options, con
     struct sink *sink = mem_zalloc(sizeof *sink);
     sink_queue_init(&sink->queue, path == NULL ? &console_class : &file_class, options, &queue_ops);
     sink->path = path;
+    sink->queue.base.stores_rows = path != NULL;
     (void)uv_timer_init(&options->thread->loop, &sink->timer);
     sink->is_open = path == NULL;
     return &sink->queue.base;

@@ -254,6 +254,7 @@ static int sink_open(struct connection **out, const struct connection_options *o
     if (rc != 0) return rc;
     struct sink *sink = mem_zalloc(sizeof *sink);
     sink_queue_init(&sink->queue, &postgres_class, options, &queue_ops);
+    sink->queue.base.stores_rows = true;
     sink->awaits_verification = options->targets->tables_count > 0;
     sink->job = mem_zalloc(sizeof *sink->job);
     sink->job->sink = sink;

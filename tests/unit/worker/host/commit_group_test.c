@@ -50,6 +50,16 @@ TEST(a_waiting_action_or_a_large_record_ends_a_group)
     CHECK(!commit_group_is_due(&group, false));
 }
 
+TEST(many_rows_end_a_group_before_they_stop_the_inputs)
+{
+    struct commit_group group = {.outputs = COMMIT_GROUP_OUTPUTS - 1};
+    CHECK(!commit_group_is_due(&group, true));
+    group.outputs++;
+    CHECK(commit_group_is_due(&group, true));
+    commit_group_end(&group);
+    CHECK(!commit_group_is_due(&group, true));
+}
+
 TEST(only_inputs_with_acknowledgements_hasten_a_sync)
 {
     struct commit_group group = {0};
