@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compares counters, held values, early results, `latest_by` and `delay` with oracles on generated histories.
+"""Compares counters, held values, early results, long windows, `latest_by` and `delay` with oracles.
 
     tests/lang/meters.py path/to/perun [--count N] [--seed N]
 
@@ -9,6 +9,7 @@ history and compute every result from scratch.
 """
 import argparse
 import collections
+import functools
 import json
 import math
 import random
@@ -361,6 +362,71 @@ FINAL_PAIRS = [
 ]
 
 
+# ---- Long windows ----
+def generate_long(rng):
+    """Returns one key's messages. They fill several leaves of a sorted list, and many checkpoints of an `ema`."""
+    at, messages = START_S, []
+    for index in range(1500):
+        at += 700 if index == 1300 else rng.choice([0, 1])
+        noise = [rng.uniform(-50, 50), rng.uniform(0, 1e9), rng.randrange(9), "2.5", "n/a", None]
+        value = None if 300 < index < 400 else 0.1 if 700 < index < 900 else rng.choice(noise)
+        messages.append({"at": at, "s": at - rng.choice([0, 0, 0, 0, 1, 3, 45]) * (index > 0), "k": 0, "v": value})
+    return messages
+
+
+def floats(events):
+    return [float(event.fields["v"]) for event in events if event.fields["v"] not in (None, "n/a")]
+
+
+def percentiles(events):
+    values = sorted(floats(events))
+
+    def percentile(p):
+        rank = p * (len(values) - 1) / 100
+        low, high, fraction = values[math.floor(rank)], values[math.ceil(rank)], rank % 1
+        return (low + high) / 2 if fraction == 0.5 else low + fraction * (high - low)
+
+    return {"n": len(events)} | ({"m": percentile(50), "p": percentile(95)} if values else {})
+
+
+def averages(events):
+    values = floats(events)
+
+    def ema(n):
+        return functools.reduce(lambda y, x: y + 2 / (n + 1) * (x - y), values)
+
+    return {"n": len(events)} | ({"fast": ema(2), "slow": ema(9)} if values else {})
+
+
+def early_percentiles(events):
+    for now in range(START_S, events[-1].known + 620, 20):
+        start = (now - 1) // 600 * 600
+        if inside := [event for event in events if event.time >= start and event.known < now]:
+            yield {"s": now} | percentiles(inside)
+
+
+def sliding_averages(events):
+    timely = [event for event, _, is_late in place(events, 5) if not is_late]
+    for now in range(START_S, events[-1].known + 205, 5):
+        if inside := [event for event in timely if now - 200 <= event.time < now]:
+            yield {"s": now} | averages(inside)
+
+
+def trailing_averages(events):
+    timely = [event for event, _, is_late in place(events, START_S) if not is_late]
+    for end, event in enumerate(timely, 1):
+        yield {"s": event.time} | averages(timely[max(end - 250, 0) : end])
+
+
+PERCENTILES, AVERAGES = "n: count(), m: median(v), p: percentile(v, 95)", "n: count(), fast: ema(v, 2), slow: ema(v, 9)"
+LONG_RULES = {
+    f"In.window(10m, early: 20s).aggregate({PERCENTILES})": early_percentiles,
+    f"In.window(10m, early: 20s).aggregate({PERCENTILES}, c: collect(k)).emit(*, c: null)": early_percentiles,
+    f"In.window(200s, sliding: 5s).aggregate({AVERAGES})": sliding_averages,
+    f"In.window(last: 250).aggregate({AVERAGES})": trailing_averages,
+}
+
+
 # ---- Comparison ----
 def simulate(binary, streams, messages, is_event_time, flags):
     """Returns the outputs of each stream."""
@@ -410,6 +476,16 @@ def check(binary, seed):
                 yield f"{title}, {flags}: {text}", by_key(expected), by_key(2 * results)
 
 
+def check_long(binary, seed):
+    messages = generate_long(random.Random(seed))
+    for is_event_time in (False, True):
+        events = in_processing_order(messages, is_event_time)
+        expected = {text: list(oracle(events)) for text, oracle in LONG_RULES.items()}
+        for flags in [], ["--standby", "--restart-every", "37"]:
+            for text, found in simulate(binary, [*LONG_RULES], messages, is_event_time, flags).items():
+                yield f"seed {seed}, event time {is_event_time}, {flags}: {text}", expected[text], found
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary")
@@ -418,7 +494,8 @@ def main():
     arguments = parser.parse_args()
     passed = failed = 0
     for seed in range(arguments.seed, arguments.seed + arguments.count):
-        for title, expected, found in check(arguments.binary, seed):
+        long = check_long(arguments.binary, seed) if (seed - arguments.seed) % 4 == 0 else []
+        for title, expected, found in [*check(arguments.binary, seed), *long]:
             is_right = bool(expected) and expected == found
             passed, failed = passed + is_right, failed + (not is_right)
             if not is_right:

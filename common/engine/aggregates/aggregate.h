@@ -72,6 +72,8 @@ struct aggregate_rows { /* Buffered argument values, one row per event. There ma
     uint64_t count;
     int64_t start_ms, end_ms; /* The bounds of the window. Only a time window needs to set the start. */
 };
+/* Sorts the percentiles in the head of a window with `early`, so that its results need no pass over the values. */
+void aggregates_index(const struct aggregates *aggregates, struct pool *pool, struct retained *head);
 /* Writes one value per aggregate to `results`. */
 void aggregates_results(const struct aggregates *aggregates, const struct retained *record, struct work *work,
                         struct aggregate_rows rows, struct value *results);

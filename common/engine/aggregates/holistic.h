@@ -26,6 +26,9 @@ struct holistic_class {
 extern const struct holistic_class percentile_class, distinct_count_class;
 /* Returns the percentile `p`, from 0 to 100, of the numbers. Uses the durations if there are no numbers. */
 struct value percentile_result(struct holistic state, double p);
+/* Turns a batch into a total, for a tumbling window with many results. add() and merge() can still add to it. */
+void percentile_make_total(struct pool *pool, struct holistic state);
+bool percentile_is_total(struct holistic state);
 struct value distinct_count_result(struct holistic state);
 
 enum { DISTINCT_BY_VALUE, DISTINCT_BY_PANE }; /* Indexes into holistic.values. */

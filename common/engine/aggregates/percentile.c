@@ -35,10 +35,26 @@ static double number_of(uint64_t ordinal)
 }
 
 /* ---- Updating ---- */
-static void append_samples(struct pool *pool, struct holistic batch, uint32_t type, struct text samples)
+bool percentile_is_total(struct holistic state)
 {
-    if (samples.length > 0) retained_splice(pool, &batch.values[type], batch.values[type].length, 0, samples);
-    batch.words[type] += samples.length / SAMPLE_BYTES;
+    return state.values[NUMBERS].form == RETAINED_LIST || state.values[DURATIONS].form == RETAINED_LIST;
+}
+static void insert_samples(struct pool *pool, struct holistic total, uint32_t type, struct text samples)
+{
+    struct retained *list = &total.values[type];
+    for (size_t at = 0; at < samples.length; at += SAMPLE_BYTES, total.words[type]++) {
+        struct text sample = text_slice(samples.data + at, SAMPLE_BYTES);
+        sorted_list_insert(pool, list, sorted_list_seek(list, SAMPLE_BYTES, sample), sample);
+    }
+}
+static void add_samples(struct pool *pool, struct holistic state, uint32_t type, struct text samples)
+{
+    if (percentile_is_total(state)) {
+        insert_samples(pool, state, type, samples);
+    } else if (samples.length > 0) {
+        retained_splice(pool, &state.values[type], state.values[type].length, 0, samples);
+        state.words[type] += samples.length / SAMPLE_BYTES;
+    }
 }
 static void percentile_add(struct pool *pool, struct holistic batch, struct work *work, struct value v)
 {
@@ -49,25 +65,30 @@ static void percentile_add(struct pool *pool, struct holistic batch, struct work
     if (!is_duration && !value_is_number(v)) return;
     memcpy(&bits, &(double){is_duration ? (double)v.integer : value_as_double(v)}, sizeof bits);
     bits = htobe64((bits & SIGN_BIT) != 0 ? ~bits : bits | SIGN_BIT);
-    append_samples(pool, batch, is_duration ? DURATIONS : NUMBERS, text_slice((const char *)&bits, sizeof bits));
+    add_samples(pool, batch, is_duration ? DURATIONS : NUMBERS, text_slice((const char *)&bits, sizeof bits));
 }
 static void percentile_merge(struct pool *pool, struct holistic batch, struct holistic other)
 {
     for (uint32_t type = NUMBERS; type <= DURATIONS; type++)
-        append_samples(pool, batch, type, retained_text(&other.values[type]));
+        add_samples(pool, batch, type, retained_text(&other.values[type]));
 }
 static void percentile_enter(struct pool *pool, struct holistic total, struct work *work, struct holistic pane,
                              uint64_t serial)
 {
     (void)serial;
     (void)work;
+    for (uint32_t type = NUMBERS; type <= DURATIONS; type++)
+        insert_samples(pool, total, type, retained_text(&pane.values[type]));
+}
+void percentile_make_total(struct pool *pool, struct holistic state)
+{
+    if (percentile_is_total(state)) return;
     for (uint32_t type = NUMBERS; type <= DURATIONS; type++) {
-        struct retained *list = &total.values[type];
-        for (uint64_t i = 0; i < pane.words[type]; i++) {
-            struct text sample = sample_at(&pane.values[type], i);
-            sorted_list_insert(pool, list, sorted_list_seek(list, SAMPLE_BYTES, sample), sample);
-        }
-        total.words[type] += pane.words[type];
+        struct retained batch = state.values[type];
+        state.values[type] = (struct retained){0};
+        state.words[type] = 0;
+        insert_samples(pool, state, type, retained_text(&batch));
+        retained_clear(pool, &batch);
     }
 }
 static void percentile_leave(struct pool *pool, struct holistic total, struct holistic pane)
