@@ -49,14 +49,16 @@ void top_add(struct pool *pool, struct top *top, uint32_t n, struct work *work, 
         retained_set(pool, retained_list_insert(pool, &top->output, at, n), work,
                      value_within_depth(work, *output, VALUE_DEPTH_MAX - 1));
 }
-static void add_from(struct pool *pool, struct top *top, uint32_t n, struct work *work, const struct top *from,
+/* Returns false if the event ranks below the first n. */
+static bool add_from(struct pool *pool, struct top *top, uint32_t n, struct work *work, const struct top *from,
                      uint32_t index, bool is_earlier)
 {
     uint32_t at = find_position(top, work, rank_at(from, index, work), is_earlier);
-    if (at == n) return;
+    if (at == n) return false;
     retained_copy(pool, retained_list_insert(pool, &top->ranks, at, n), retained_list_item(&from->ranks, index));
     if (retained_list_count(&from->output) > 0)
         retained_copy(pool, retained_list_insert(pool, &top->output, at, n), retained_list_item(&from->output, index));
+    return true;
 }
 /* Inserts the shorter list into the longer one. This usually leaves the longer list unchanged, so the panes of a
  * sliding window can share a few lists. */
@@ -64,7 +66,7 @@ void top_merge(struct pool *pool, struct top *top, uint32_t n, struct work *work
 {
     uint32_t count = retained_list_count(&top->ranks), later_count = retained_list_count(&later->ranks);
     if (count >= later_count) {
-        for (uint32_t i = 0; i < later_count; i++) add_from(pool, top, n, work, later, i, false);
+        for (uint32_t i = 0; i < later_count && add_from(pool, top, n, work, later, i, false);) i++;
         return;
     }
     struct top earlier = *top;
@@ -111,11 +113,16 @@ struct value top_of_values(struct work *work, const struct value *ranks, const s
     struct ranked *all = work_alloc_uncharged(work, (2 * count + 1) * sizeof *all);
     struct value *items = work_alloc_uncharged(work, (count < n ? count + 1 : n) * sizeof *items);
     uint64_t ranked = 0, same = 0;
+    bool has_threshold = false; /* all[n - 1] is then the lowest rank that can still be in the result. */
     if (all == NULL || items == NULL) return value_null();
     for (uint64_t i = 0; i < count; i++) {
         struct value rank = operand_number(ranks[i * stride]);
-        if (value_rank(rank.kind) > 0)
-            all[ranked++] = (struct ranked){.rank = rank, .output = output == NULL ? rank : output[i * stride]};
+        if (value_rank(rank.kind) == 0 || (has_threshold && sorts_after(rank, false, all[n - 1].rank))) continue;
+        all[ranked++] = (struct ranked){.rank = rank, .output = output == NULL ? rank : output[i * stride]};
+        if (ranked < 2 * n) continue;
+        sort_stable(all, all + count, ranked, sizeof *all, is_greater);
+        ranked = n;
+        has_threshold = true;
     }
     if (ranked == 0) return value_null();
     sort_stable(all, all + count, ranked, sizeof *all, is_greater);
