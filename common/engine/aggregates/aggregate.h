@@ -54,6 +54,9 @@ void aggregates_enter(const struct aggregates *aggregates, struct pool *pool, st
 void aggregates_leave(const struct aggregates *aggregates, struct pool *pool, struct retained *head,
                       const struct retained *pane);
 void aggregates_clear_back(const struct aggregates *aggregates, struct pool *pool, struct retained *head);
+/* Call it after panes have left, with the number of events in the closed panes that remain. */
+void aggregates_keep_newest(const struct aggregates *aggregates, struct pool *pool, struct retained *head,
+                            uint64_t events);
 /* To add an event to a closed pane, call aggregates_amend() for each record that includes the pane, and
  * aggregates_amend_totals() once. */
 void aggregates_amend(const struct aggregates *aggregates, struct pool *pool, struct retained *record,
@@ -102,5 +105,11 @@ void aggregates_describe(const struct aggregates *aggregates, uint32_t area, uin
 /* Marks the calls that have missed events of a converted record. Running aggregates have no such marks. */
 void aggregates_convert(const struct aggregates *aggregates, const struct conversion *c, uint32_t area,
                         struct record_view old, struct retained *record);
+/* Up to version 0.6, the caller buffered the values of a sliding ema(). The first function takes the `count` values of
+ * one event from the old buffer of a record. The second one then moves those of a closed pane to the head. */
+void aggregates_convert_values(const struct aggregates *aggregates, const struct conversion *c, struct retained *record,
+                               const struct value *values, uint64_t count);
+void aggregates_convert_closed_pane(const struct aggregates *aggregates, struct pool *pool, struct retained *head,
+                                    const struct retained *pane);
 /* Replaces the results of the marked calls with null. */
 void aggregates_hide_partial(const struct aggregates *aggregates, const struct retained *record, struct value *results);

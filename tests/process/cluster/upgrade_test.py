@@ -11,7 +11,7 @@ from tests.harness.cluster import Broker
 from tests.harness.grown_site import GrownSite
 from tests.harness.process import ROOT, wait_until
 from tests.upgrade import stopped_cluster
-from tests.upgrade.checkpoints import simulate
+from tests.upgrade.checkpoints import results_by_stream, simulate
 from tests.upgrade.stopped_cluster import BROKER_PORT, LOG_ALL, SITE_PORT, Client, FixedCluster
 from tests.upgrade.stopped_cluster import check_outputs, check_sessions_continued, fixed_ports, perun
 from tests.upgrade.stopped_cluster import restamp_votes, resume_paused_rule, site_api, unpack
@@ -50,6 +50,18 @@ def test_a_checkpoint_gives_the_results_of_an_uninterrupted_run(program):
     found = simulate(program, events, start, "--state", program.with_suffix(".checkpoint.json"))
     expected = by_stream(program.with_suffix(".out").read_text().splitlines())
     assert by_stream(found) == expected
+
+
+@pytest.mark.parametrize("program", CHECKPOINTS, ids=lambda path: f"{path.parts[-3]}-{path.stem}")
+def test_a_sliding_ema_keeps_its_values_if_no_other_aggregate_buffers_any(program, tmp_path):
+    start, events = program.with_suffix(".evt").read_text().removeprefix("# ").split("\n", 1)
+    (tmp_path / "sites.csv").write_text(program.with_name("sites.csv").read_text())
+    (tmp_path / "p.vpl").write_text(program.read_text().replace(", all: collect(mixed)", ""))
+    found = simulate(tmp_path / "p.vpl", events, start, "--state", program.with_suffix(".checkpoint.json"))
+    found, expected = results_by_stream(found), results_by_stream(program.with_suffix(".out").read_text().splitlines())
+    assert "Sliding.all" not in found
+    for stream in "Sliding", "CountSliding", "Trailing", "TrailingCount":
+        assert found[f"{stream}.ema"] == expected[f"{stream}.ema"] != []
 
 
 @pytest.mark.parametrize("release", ["0.5.1", "0.6.0"])

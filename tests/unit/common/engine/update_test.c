@@ -301,6 +301,16 @@ TEST(edits_of_windows)
     CHECK_INT(count_failures(edits, ARRAY_COUNT(edits)), 0);
 }
 
+TEST(edits_of_aggregates_that_store_their_values)
+{
+    static const struct edit edits[] = {
+        {"A.window(10s<<, early: 1s|>>).aggregate(m: median(v))", "A3 A9 @5 | A4 @10", "@10 m:4.0", KEPT},
+        {"A.window(10s<<|, early: 2s>>).aggregate(m: median(v))", "A3 A9 @7 | @8 A4 @10", "@8 m:6.0 @10 m:4.0", KEPT},
+        {"A.window(last: 2).aggregate(<<|e: ema(v, 1), >>f: ema(v, 3))", "A1 A3 | A5 A9", "f:4.0 e:9.0,f:7.0", KEPT},
+    };
+    CHECK_INT(count_failures(edits, ARRAY_COUNT(edits)), 0);
+}
+
 TEST(edits_of_operators_with_history)
 {
     static const struct edit edits[] = {
