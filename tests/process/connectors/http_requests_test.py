@@ -207,6 +207,23 @@ def test_different_keys_are_sent_in_parallel_by_default(scene, operators):
     assert sorted(event["seq"] for event in wait_events(server, 32)[:16]) == list(range(16))
 
 
+def test_backlog_of_few_keys_is_sent_in_parallel_batches(scene):
+    events = [{"id": seq % 8, "seq": seq} for seq in range(2000)]
+    in_flight, totals = {}, []
+
+    def respond(request):
+        in_flight[request.body] = len(request.events)
+        totals.append(sum(in_flight.copy().values()))
+        time.sleep(0.02)
+        del in_flight[request.body]
+        return 200
+
+    server = start(scene, ".to(hook, key: id)", respond, batch=20, stable_ids="true")
+    scene.publish(events)
+    assert by_key(wait_events(server, len(events))) == by_key(events)
+    assert max(totals) >= 3 * 20
+
+
 @pytest.mark.parametrize("operators", [".to(hook)", '.to(hook, path: "?n=${seq}")', '.to(hook, path: "/${seq % 2}")'])
 def test_outputs_without_a_key_are_sent_serially(scene, operators):
     alone = threading.Lock()

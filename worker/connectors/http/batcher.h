@@ -31,6 +31,7 @@ struct batcher {
     struct outbox *outbox; /* Borrowed. Candidates and members count as sent. */
     uint32_t batch_max, parallel;
     uint32_t lookahead; /* Bounds the search for an output whose key is not in flight. */
+    uint32_t backlog_lookahead; /* Extends that search to fill batches with few keys. */
     bool allows_any_order; /* Outputs without a key need not be sent serially. */
     struct refusals refusals;
     uint32_t blocked; /* The number of candidates whose key is refused, as of the last batcher_gather. */
@@ -42,6 +43,7 @@ struct batcher {
     uint64_t last_rank; /* That of the newest candidate. */
     uint64_t series_rank; /* The first output of `series`. */
     uint32_t unordered_count;
+    uint16_t candidates_of_key[REFUSALS_KEYS]; /* An overflow only gives a batch more keys than it needs. */
     bool is_held[REFUSALS_KEYS];
 };
 

@@ -16,6 +16,7 @@ struct sink_request { /* A zeroed struct is idle. The buffers are reused. */
     struct batch batch;
     uint64_t in_progress_until_ms; /* Until this monotonic time, the server may be processing an earlier attempt. */
     uint64_t started_ms; /* Loop time. */
+    uint64_t delivered_before; /* The number of outputs that the sink had delivered by then. */
     uint64_t number; /* See struct refusals. */
     bool is_retry; /* The current part has failed before. */
     struct text_builder url, headers, body, response;
