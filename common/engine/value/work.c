@@ -57,6 +57,7 @@ void work_batch_end(struct work *work)
     if (work->text.capacity > TEXT_CACHED_BYTES_MAX) text_builder_free(&work->text);
     if (work->encode_buffer.capacity > WORK_RECLAIM_BYTES) bytes_buffer_free(&work->encode_buffer);
     work->bytes_used = 0;
+    work->generation++;
 }
 
 void work_free(struct work *work)

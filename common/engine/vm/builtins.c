@@ -134,13 +134,55 @@ __attribute__((noinline)) static struct value retry(struct vm *vm, enum builtin 
     return value_null();
 }
 
-struct value builtin_call(struct vm *vm, enum builtin builtin, const struct value *args, uint32_t args_count)
-{
-    static struct value (*const builtins[BUILTIN_COUNT])(struct vm * vm, const struct value *args, uint32_t count) = {
+static struct value (*const builtins[BUILTIN_COUNT])(struct vm *vm, const struct value *args, uint32_t count) = {
 #define X(name, ...) run_##name,
 #include "common/vpl/program/builtins.def"
 #undef X
-    };
-    struct value result = builtins[builtin](vm, args, args_count);
+};
+
+static bool is_same_call(const struct work *work, const struct vm_decoded *call, enum builtin builtin,
+                         const struct value *args, uint32_t count)
+{
+    bool is_same = call->builtin == builtin && call->generation == work->generation &&
+                   call->input_number == work->input_number && !value_is_null(call->result);
+    for (uint32_t i = 0; is_same && i < count; i++)
+        is_same = args[i].kind == VALUE_STRING && text_equal(value_text(args[i]), value_text(call->args[i]));
+    return is_same;
+}
+
+/* A rule often decodes a string once for each value in it, as in `unpack(from_hex(s), 2, "u16")`. A repeated call
+ * returns the earlier result. It costs the same steps, so that the budget of a stream does not depend on others. */
+__attribute__((noinline)) static struct value decode(struct vm *vm, enum builtin builtin, const struct value *args,
+                                                     uint32_t count)
+{
+    struct work *work = &vm->work;
+    uint32_t at = 0;
+    while (at < VM_DECODED_MAX && !is_same_call(work, &vm->decoded[at], builtin, args, count)) at++;
+    struct vm_decoded call = {builtin, work->generation, work->input_number, .steps = work->steps_left};
+    if (at < VM_DECODED_MAX) {
+        call = vm->decoded[at];
+        if (!work_charge(work, call.steps)) return value_null();
+    } else {
+        for (uint32_t i = 0; i < count; i++) { /* An argument can borrow from state that the input then changes. */
+            char *copy = args[i].kind == VALUE_STRING ? work_alloc_uncharged(work, args[i].count + 1) : NULL;
+            if (copy == NULL) return builtins[builtin](vm, args, count);
+            call.args[i] = args[i];
+            call.args[i].string = args[i].count == 0 ? copy : memcpy(copy, args[i].string, args[i].count);
+        }
+        call.result = builtins[builtin](vm, call.args, count);
+        call.steps -= work->steps_left;
+        if (work->is_interrupted || work_is_exhausted(work)) return call.result;
+        at--;
+    }
+    memmove(vm->decoded + 1, vm->decoded, at * sizeof call);
+    vm->decoded[0] = call;
+    return call.result;
+}
+
+struct value builtin_call(struct vm *vm, enum builtin builtin, const struct value *args, uint32_t args_count)
+{
+    bool is_decoder = builtin == BUILTIN_FROM_HEX || builtin == BUILTIN_FROM_BASE64 || builtin == BUILTIN_SPLIT ||
+                      builtin == BUILTIN_PARSE;
+    struct value result = is_decoder ? decode(vm, builtin, args, args_count) : builtins[builtin](vm, args, args_count);
     return LIKELY(!value_is_null(result)) ? result : retry(vm, builtin, args, args_count);
 }
