@@ -534,6 +534,21 @@ def random_messages(rng):
     return messages
 
 
+def with_repeats(rng, messages):
+    """Sends rows again with the same values, but with a new time and a column that no rule reads."""
+    result, rows = [], {}
+    for topic, message in messages:
+        if not topic.startswith("d/"):
+            rows[topic] = message
+        result += [
+            (name, row | {"ts": message["ts"]} | ({"uptime": len(result)} if len(row) > 1 else {}))
+            for name, row in rows.items()
+            if name != topic and rng.random() < 0.1
+        ]
+        result.append((topic, message))
+    return result
+
+
 def deliveries(messages, device_arrival=lambda t: t, row_arrival=lambda t: t):
     """Returns (arrival, topic, payload) in order. Ticks keep the watermark at the arrival time."""
     timed = [
@@ -611,6 +626,7 @@ def check_rows(perun, folder, seed):
         "event time": (deliveries(messages), True),
         "late rows": (deliveries(messages, ARRIVALS["slow clock"], lambda t: t + 200), True),
         late: (deliveries(messages, ARRIVALS[late]), True),
+        "repeated rows": (deliveries(with_repeats(random.Random(seed), with_deletions)), False),
     }
     results = {}
     for name, (inputs, is_event_time) in runs.items():
