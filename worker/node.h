@@ -12,7 +12,7 @@ struct worker_options { /* Generated from options.def and filled in by the optio
 #include "worker/options.def"
 #undef X
     bool is_in_site, keeps_client_ids; /* Set by `perun run` only. See host_options. */
-    const struct workdir *sink_files; /* Set by `perun run` only. The files that file sinks may write. */
+    struct workdir *sink_files; /* Set by `perun run` only. The files that file sinks may write. */
 };
 
 extern const struct option worker_option_table[];

@@ -158,6 +158,7 @@ int workdir_open(const struct workdir *workdir, const char *path, struct workdir
     int rc = find_target(&target, workdir, path, why);
     if (rc != 0) return rc;
     struct workdir_file file = {.workdir = workdir, .name = mem_strdup(strrchr(target.file, '/') + 1)};
+    for (const char *at = target.inside; *at != '\0'; at++) file.depth += *at == '/';
     file.folder = open_folder(&target);
     file.fd = file.folder < 0 ? -1 : openat(file.folder, file.name, flags, 0644);
     rc = file.fd < 0 || fstat(file.fd, &file.status) != 0 ? fail_on_path(why) : check_status(&file.status, why);

@@ -14,6 +14,8 @@ struct workdir {
      * function may be NULL. */
     const char *(*protection)(void *self, const char *path);
     void *self;
+    bool skips_syncs; /* Rows count as delivered when they are written. */
+    uint64_t boot_hash; /* Changes when the machine restarts. 0 if it is unknown. */
 };
 
 /* Returns the absolute path without symbolic links, which the caller frees. Unlike realpath(3), this also follows a
@@ -27,6 +29,7 @@ struct workdir_file {
     const struct workdir *workdir;
     int folder, fd; /* `fd` is open for reading and appending. */
     char *name; /* Within `folder`. NULL if the file is not open. */
+    uint32_t depth; /* The number of folders from `folder` up to the directory, including both. */
     struct stat status;
 };
 /* Checks `path`, creates the file and its folders below the directory if they are missing, and opens it. Returns

@@ -1,6 +1,7 @@
 """Builds the LD_PRELOAD libraries for fault injection and provides the environment variables that enable them."""
 import pathlib
 import random
+import shutil
 import subprocess
 import tempfile
 import time
@@ -125,6 +126,50 @@ class PowerCut:
                     content[lost] = bytes(len(content[lost]))
             path.write_bytes(content if rng.random() < kept else content[:size])
         self._boot()
+
+
+class ResultsDisk:
+    """Simulates the disk of the new folder `results`, for a site that is started with the environment `env`. `others`
+    is the environment of another library."""
+
+    def __init__(self, results, others):
+        self.results, self.durable = results, results.with_name("durable")
+        self.hang, self.error = self.durable / "hang", self.durable / "error"
+        self._reset()
+        self.env = others | {"RESULTS": str(results), "DURABLE": str(self.durable)}
+        self.env["LD_PRELOAD"] = f"{_build_library('results_disk.c')} {others['LD_PRELOAD']}"
+
+    def _reset(self):
+        for folder in self.results, self.durable:
+            shutil.rmtree(folder, ignore_errors=True)
+            folder.mkdir()
+        (self.durable / "syncs").touch()
+
+    def syncs(self):
+        return (self.durable / "syncs").stat().st_size
+
+    def fail(self, errno):
+        self.error.with_suffix(".new").write_bytes(bytes(errno))
+        self.error.with_suffix(".new").rename(self.error)
+
+    def _read(self, key):
+        return (self.durable / key).read_bytes() if (self.durable / key).exists() else b""
+
+    def synced_files(self, key="root", prefix=""):
+        """Maps the path of each file that would survive a power failure to its content."""
+        files = {}
+        for child, kind, name in (line.split(" ", 2) for line in self._read(key).decode().splitlines()):
+            is_folder = kind == "folder"
+            files |= self.synced_files(child, f"{prefix}{name}/") if is_folder else {prefix + name: self._read(child)}
+        return files
+
+    def cut(self):
+        """Discards everything that was not synced. The site must already have been killed."""
+        files = self.synced_files()
+        self._reset()
+        for name, content in files.items():
+            (self.results / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.results / name).write_bytes(content)
 
 
 def rewindable_clock(trigger, seconds):
