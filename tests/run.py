@@ -230,6 +230,7 @@ def suite_jobs(suite, build):
                     ("local time", "local_time.py"),
                     ("meters", "meters.py"),
                     ("quoted keys", "quoted_keys.py"),
+                    ("nested fields", "nested_fields.py"),
                     ("suggested rewrites", "suggested_rewrites.py"),
                     ("stated intent", "stated_intent.py"),
                     ("SQL pairs", "from_sql.py"),

@@ -9,8 +9,6 @@
 #include "common/engine/time/ordering.h"
 #include "common/engine/value/value_limits.h"
 
-#define SCAN_PATHS_MAX 64u
-
 /* Returns the rows of a file as an array. Each row has a budget of its own, because the size of the file is limited. */
 static struct value load_rows(struct vm *vm, const struct program_table *file)
 {
@@ -155,25 +153,29 @@ static void close_stages(struct pipeline *p)
     free(p->event_time);
 }
 
-/* Registers the first SCAN_PATHS_MAX nested paths with the scanner. Any further paths are resolved on demand. */
 static void add_paths(struct pipeline *p)
 {
-    const struct program *program = p->program;
-    uint32_t count = 0, fields = scan_keys_count(p->scanner.keys), nested = 0;
-    for (uint32_t i = 0; i < program->paths_count; i++) nested += program->paths[i].segments_count > 1;
-    if (nested > 0)
-        p->scanner.paths =
-            mem_zalloc_array(nested < SCAN_PATHS_MAX ? nested : SCAN_PATHS_MAX, sizeof *p->scanner.paths);
-    p->scanner.nested = mem_zalloc_array(program->paths_count + 1, sizeof *p->scanner.nested);
-    for (uint32_t i = 0; i < program->paths_count; i++) {
-        const struct program_path *path = &program->paths[i];
-        p->scanner.nested[i] = PROGRAM_NONE;
-        if (path->segments_count == 1 || count == SCAN_PATHS_MAX) continue;
-        p->scanner.paths[count] = (struct scan_path){
-            .field = path->field, .segments = path->segments, .segments_count = path->segments_count};
-        p->scanner.nested[i] = fields + count++;
+    p->scanner.value_indexes = mem_zalloc_array(p->program->paths_count + 1, sizeof *p->scanner.value_indexes);
+    for (uint32_t i = 0; i < p->program->paths_count; i++) {
+        const struct program_path *path = &p->program->paths[i];
+        uint32_t index = path->field;
+        for (uint32_t s = 1; s < path->segments_count; s++)
+            index = scan_keys_add(p->scanner.keys, index, path->segments[s]);
+        p->scanner.value_indexes[i] = index;
     }
-    if (count > 0) scan_keys_add_paths(p->scanner.keys, p->scanner.paths, count);
+}
+
+/* Registers the fields whose presence decides how an envelope is read. */
+static void add_envelope_fields(struct pipeline *p)
+{
+    for (uint32_t s = 0; s < p->program->streams_count; s++)
+        for (uint32_t i = 0; i < p->program->streams[s].inputs_count; i++) {
+            const struct program_message_reads *reads = &p->program->streams[s].inputs[i].reads;
+            for (uint32_t f = 0; f < reads->fields_count; f++)
+                scan_keys_add(p->scanner.keys, SCAN_TOP_LEVEL, reads->fields[f]);
+            p->scanner.reads_data |= reads->has_data;
+        }
+    if (p->scanner.reads_data) scan_keys_add(p->scanner.keys, SCAN_TOP_LEVEL, TEXT("data"));
 }
 
 /* Registers the fields that the scanner extracts. These are the fields that the program reads, plus the partition
@@ -193,16 +195,9 @@ static void create_keys(struct pipeline *p)
     bool has_key = p->options.partition_key != NULL && !is_topic;
     p->scanner.keys = scan_keys_create(names, program->fields_count + (has_key && at == program->fields_count));
     add_paths(p);
+    add_envelope_fields(p);
     p->scanner.values = mem_zalloc_array(scan_keys_count(p->scanner.keys) + 1, sizeof *p->scanner.values);
     free(names);
-}
-
-static bool reads_data(const struct program *program)
-{
-    for (uint32_t s = 0; s < program->streams_count; s++)
-        for (uint32_t i = 0; i < program->streams[s].inputs_count; i++)
-            if (program->streams[s].inputs[i].reads.has_data) return true;
-    return false;
 }
 
 int pipeline_create(struct pipeline **out, const struct program *program, const struct pipeline_options *options,
@@ -228,7 +223,6 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
     p->predicates = predicate_set_create(&p->vm);
     create_keys(p);
     p->scanner.cache = mem_zalloc(stream_cache_bytes(program));
-    p->scanner.reads_data = reads_data(program);
     routes_open(p);
     event_time_open(p);
     open_stages(p);
@@ -236,8 +230,10 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
     state_open(p);
     stats_open(p);
     rule_metrics_open(p);
-    p->input.original = (struct event){
-        .kind = EVENT_ORIGINAL, .values = p->scanner.values, .nested = p->scanner.nested, .cache = p->scanner.cache};
+    p->input.original = (struct event){.kind = EVENT_ORIGINAL,
+                                       .values = p->scanner.values,
+                                       .value_indexes = p->scanner.value_indexes,
+                                       .cache = p->scanner.cache};
     *out = p;
     return 0;
 }
@@ -265,8 +261,7 @@ void pipeline_free(struct pipeline *p)
     prefetch_free(&p->prefetch);
     text_builder_free(&p->snapshots.collided_streams);
     stats_close(p);
-    free(p->scanner.paths);
-    free(p->scanner.nested);
+    free(p->scanner.value_indexes);
     free(p->scanner.values);
     free(p->scanner.cache);
     bytes_buffer_free(&p->input.elements);

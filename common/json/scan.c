@@ -1,6 +1,6 @@
-/* The strict parser for scan.h. It validates untrusted JSON and stops at the first error. It does not recurse, but
- * tracks nesting with one bit per level (object or array). Most of the time is spent in strings, so they are scanned 16
- * or 8 bytes at a time. */
+/* The strict parser for scan.h. It validates untrusted JSON and stops at the first error. It recurses only into objects
+ * with requested fields, and otherwise tracks nesting with one bit per level (object or array). Most of the time is
+ * spent in strings, so they are scanned 16 or 8 bytes at a time. */
 #include "common/json/scan.h"
 
 #ifdef __SSE2__
@@ -15,118 +15,126 @@
 #include "common/json/shape.h"
 
 /* ---- Field name lookup ---- */
-static uint32_t name_hash(const char *name, size_t length)
+/* Hashes every byte, because tag names such as "line1.motor12.speed" can differ anywhere. */
+static inline uint32_t name_hash(uint32_t parent, struct text name)
 {
-    uint32_t first = (unsigned char)name[0], middle = (unsigned char)name[length / 2],
-             last = (unsigned char)name[length - 1];
-    return (uint32_t)length * 0x9e3779b1u ^ first * 0x85ebca6bu ^ middle * 0xc2b2ae35u ^ last * 0x27d4eb2fu;
+    const uint64_t factor = UINT64_C(0x9e3779b97f4a7c15);
+    const unsigned char *at = (const unsigned char *)name.data;
+    uint64_t hash = ((uint64_t)parent << 16 ^ name.length) * factor, word = 0;
+    size_t left = name.length;
+    for (; left > 8; left -= 8, at += 8) {
+        memcpy(&word, at, 8);
+        hash = (hash ^ hash >> 32 ^ word) * factor;
+    }
+    if (left >= 4) {
+        uint32_t first, last;
+        memcpy(&first, at, 4);
+        memcpy(&last, at + left - 4, 4);
+        word = (uint64_t)last << 32 | first;
+    } else if (left > 0) {
+        word = (uint64_t)at[0] << 16 | (uint64_t)at[left / 2] << 8 | at[left - 1];
+    }
+    hash = (hash ^ hash >> 32 ^ word) * factor;
+    return (uint32_t)((hash ^ hash >> 32) * factor >> 32);
 }
 
-static uint32_t name_slot(uint32_t hash)
+static inline uint64_t name_bit(struct text name)
 {
-    return hash ^ hash >> 15;
+    return UINT64_C(1) << (name.length == 0 ? 0 : name.length * 10 + (unsigned char)name.data[name.length - 1]) % 64;
 }
 
-static void set_shapes(struct scan_keys *keys, uint32_t values_count)
+/* Returns the slot of the key, or the empty slot where it belongs. */
+static inline uint32_t *find_slot(const struct scan_keys *keys, uint32_t parent, struct text name)
 {
-    struct shapes *shapes = shapes_create(values_count, NULL);
+    for (uint32_t at = name_hash(parent, name);; at++) {
+        uint32_t *slot = &keys->slots[at & keys->mask];
+        if (*slot == 0 || (keys->by_id[*slot].parent == parent && text_equal_short(keys->by_id[*slot].name, name)))
+            return slot;
+    }
+}
+
+/* Makes room for the next key, and resets the shape caches, whose shapes do not extract the newest key. */
+static void resize(struct scan_keys *keys)
+{
+    shapes_free(keys->reader.shapes);
+    shapes_free(keys->flat_shapes);
+    keys->flat_shapes = shapes_create(keys->count, NULL);
+    struct shapes *shapes = shapes_create(keys->count, NULL);
     keys->reader = (struct scan_reader){.find = shapes->vectors->find, .shapes = shapes};
+    if (keys->count < keys->mask / 4) return;
+    keys->mask = keys->mask * 2 | 15;
+    free(keys->slots);
+    keys->slots = mem_zalloc_array(keys->mask + 1, sizeof *keys->slots);
+    keys->by_id = mem_realloc_array(keys->by_id, keys->mask / 4 + 1, sizeof *keys->by_id);
+    for (uint32_t id = 1; id <= keys->count; id++) *find_slot(keys, keys->by_id[id].parent, keys->by_id[id].name) = id;
+}
+
+uint32_t scan_keys_add(struct scan_keys *keys, uint32_t parent, struct text name)
+{
+    uint32_t parent_id = parent == SCAN_TOP_LEVEL ? 0 : parent + 1, *slot = find_slot(keys, parent_id, name);
+    if (*slot != 0) return *slot - 1;
+    *slot = ++keys->count;
+    keys->by_id[*slot] =
+        (struct scan_key){.name = text_slice(mem_strndup(name.data, name.length), name.length), .parent = parent_id};
+    keys->by_id[parent_id].child_bits |= name_bit(name);
+    if (name.length > keys->name_bytes_max) keys->name_bytes_max = (uint32_t)name.length;
+    resize(keys);
+    return keys->count - 1;
 }
 
 struct scan_keys *scan_keys_create(const struct text *names, uint32_t count)
 {
     struct scan_keys *keys = mem_zalloc(sizeof *keys);
-    uint32_t slots_count = 8;
-    while (slots_count < count * 2 + 2) slots_count *= 2;
-    keys->count = count;
-    keys->mask = slots_count - 1;
-    set_shapes(keys, count);
-    keys->slots = mem_zalloc_array(slots_count, sizeof *keys->slots);
-    keys->names = mem_zalloc_array(count + 1, sizeof *keys->names);
-    for (uint32_t i = 0; i < count; i++) {
-        keys->names[i] = text_slice(mem_strndup(names[i].data, names[i].length), names[i].length);
-        if (names[i].length > keys->name_bytes_max) keys->name_bytes_max = (uint32_t)names[i].length;
-        if (names[i].length == 0) continue; /* The empty name cannot be hashed, so it is found by linear search. */
-        uint32_t slot = name_slot(name_hash(names[i].data, names[i].length)) & keys->mask;
-        while (keys->slots[slot] != 0) slot = (slot + 1) & keys->mask;
-        keys->slots[slot] = i + 1;
-    }
+    resize(keys);
+    keys->by_id[0] = (struct scan_key){0};
+    for (uint32_t i = 0; i < count; i++) INVARIANT(scan_keys_add(keys, SCAN_TOP_LEVEL, names[i]) == i);
     return keys;
 }
 
 void scan_keys_free(struct scan_keys *keys)
 {
     if (keys == NULL) return;
-    for (uint32_t i = 0; i < keys->count; i++) free((char *)(uintptr_t)keys->names[i].data);
-    free(keys->names);
+    for (uint32_t id = 1; id <= keys->count; id++) free((char *)(uintptr_t)keys->by_id[id].name.data);
+    free(keys->by_id);
     free(keys->slots);
     free(keys->shared.indexes);
     shapes_free(keys->reader.shapes);
+    shapes_free(keys->flat_shapes);
     free(keys);
 }
 
-void scan_keys_add_paths(struct scan_keys *keys, const struct scan_path *paths, uint32_t count)
+uint32_t scan_keys_index(const struct scan_keys *keys, struct text name)
 {
-    keys->paths = paths;
-    keys->paths_count = count;
-    shapes_free(keys->reader.shapes);
-    set_shapes(keys, keys->count + count);
+    uint32_t id = *find_slot(keys, 0, name);
+    INVARIANT(id != 0);
+    return id - 1;
 }
 
 uint32_t scan_keys_count(const struct scan_keys *keys)
 {
-    return keys->count + keys->paths_count;
-}
-
-static uint32_t find_linear(const struct scan_keys *keys, const struct scan_value *key)
-{
-    for (uint32_t i = 0; i < keys->count; i++)
-        if (scan_text_equal(key, keys->names[i])) return i;
-    return UINT32_MAX;
-}
-
-#define KEYS_COMPARED_MAX 4u
-
-static uint32_t find_among_few(const struct scan_keys *keys, const struct text *key)
-{
-    for (uint32_t i = 0; i < keys->count; i++) {
-        const struct text *name = &keys->names[i];
-        if (name->length == key->length && name->data[0] == key->data[0] &&
-            memcmp(name->data, key->data, name->length) == 0)
-            return i;
-    }
-    return UINT32_MAX;
-}
-
-static uint32_t find_hashed(const struct scan_keys *keys, struct text key)
-{
-    uint32_t slot = name_slot(name_hash(key.data, key.length)) & keys->mask;
-    for (; keys->slots[slot] != 0; slot = (slot + 1) & keys->mask) {
-        const struct text *name = &keys->names[keys->slots[slot] - 1];
-        if (name->length == key.length && memcmp(name->data, key.data, name->length) == 0) return keys->slots[slot] - 1;
-    }
-    return UINT32_MAX;
+    return keys->count;
 }
 
 #define ESCAPED_PER_BYTE 6u /* Longest escape sequence per decoded byte, as in \u0041. */
 
 /* Looks up a key that contains escapes. The key is decoded first so that the hash table can be used. A key longer than
  * the fully escaped form of the longest name cannot match. */
-static uint32_t find_escaped(const struct scan_keys *keys, const struct scan_value *key)
+static uint32_t find_escaped(const struct scan_keys *keys, uint32_t parent, const struct scan_value *key)
 {
     char name[ESCAPED_PER_BYTE * LIMIT_VPL_IDENTIFIER_BYTES_MAX];
-    if (key->text.length > (size_t)ESCAPED_PER_BYTE * keys->name_bytes_max) return UINT32_MAX;
-    if (key->text.length > sizeof name) return find_linear(keys, key);
-    size_t length = scan_unescape(key->text, name);
-    return length == 0 ? find_linear(keys, key) : find_hashed(keys, text_slice(name, length));
+    if (key->text.length > (size_t)ESCAPED_PER_BYTE * keys->name_bytes_max) return 0;
+    if (key->text.length <= sizeof name)
+        return *find_slot(keys, parent, text_slice(name, scan_unescape(key->text, name)));
+    for (uint32_t id = 1; id <= keys->count; id++)
+        if (keys->by_id[id].parent == parent && scan_text_equal(key, keys->by_id[id].name)) return id;
+    return 0;
 }
 
-static uint32_t find_key(const struct scan_keys *keys, const struct scan_value *key)
+/* Returns the id of the field `key` in the object with the id `parent`, or 0 if the field is not requested. */
+static inline uint32_t find_key(const struct scan_keys *keys, uint32_t parent, const struct scan_value *key)
 {
-    if (keys->count == 0) return UINT32_MAX;
-    if (key->kind == SCAN_ESCAPED) return find_escaped(keys, key);
-    if (key->text.length == 0) return find_linear(keys, key);
-    return keys->count <= KEYS_COMPARED_MAX ? find_among_few(keys, &key->text) : find_hashed(keys, key->text);
+    if (UNLIKELY(key->kind == SCAN_ESCAPED)) return find_escaped(keys, parent, key);
+    return keys->by_id[parent].child_bits & name_bit(key->text) ? *find_slot(keys, parent, key->text) : 0;
 }
 
 /* ---- Strings ---- */
@@ -236,6 +244,9 @@ struct parser {
     const char *at;
     const char *end;
     enum scan_status status; /* The first error, or SCAN_OK. */
+    const struct scan_keys *keys; /* NULL if no fields are extracted. */
+    struct scan_value *values;
+    bool has_repeated_key; /* A requested field has occurred twice. */
 };
 
 static bool fail(struct parser *s, enum scan_status status)
@@ -441,52 +452,44 @@ static bool is_name(const struct scan_value *value)
     return (value->kind == SCAN_STRING || value->kind == SCAN_ESCAPED) && value->text.length > 0;
 }
 
-/* Reads the fields of the outermost object, starting after its opening brace. */
-static bool read_members(struct parser *s, const struct scan_keys *keys, struct top_level *top,
-                         struct scan_value *values)
+/* Reads the object at s->at, whose key has the id `parent`, and stores its requested fields at every depth. `top` is
+ * NULL for a nested object. */
+static bool read_members(struct parser *s, uint32_t parent, uint32_t depth_max, struct top_level *top,
+                         struct scan_value *out)
 {
-    s->at = skip_whitespace(s->at, s->end);
-    if (s->at < s->end && *s->at == '}') return true;
-    for (;;) {
-        struct scan_value key, value;
-        if (!read_key(s, &key) || !read_value(s, LIMIT_PAYLOAD_DEPTH_MAX - 1, &value)) return false;
-        if (++top->members > LIMIT_PAYLOAD_FIELDS_MAX) return fail(s, SCAN_TOO_LARGE);
-        top_level_record(top, &key, &value);
-        uint32_t index = find_key(keys, &key);
-        if (index != UINT32_MAX) values[index] = value;
+    const char *start = s->at;
+    s->at = skip_whitespace(s->at + 1, s->end);
+    for (bool has_more = s->at == s->end || *s->at != '}'; has_more;) {
+        struct scan_value key, ignored;
+        if (!read_key(s, &key)) return false;
+        uint32_t id = find_key(s->keys, parent, &key);
+        struct scan_value *value = id == 0 ? &ignored : &s->values[id - 1];
+        if (id != 0 && UNLIKELY(value->kind != SCAN_MISSING)) s->has_repeated_key = true;
+        bool is_parent = id != 0 && s->keys->by_id[id].child_bits != 0 && s->at < s->end && *s->at == '{';
+        if (is_parent && depth_max > 1 ? !read_members(s, id, depth_max - 1, NULL, value)
+                                       : !read_value(s, depth_max - 1, value))
+            return false;
+        if (top != NULL && ++top->members > LIMIT_PAYLOAD_FIELDS_MAX) return fail(s, SCAN_TOO_LARGE);
+        if (top != NULL) top_level_record(top, &key, value);
         if (s->at < s->end && *s->at != ',' && *s->at != '}') s->at = skip_whitespace(s->at, s->end);
         if (s->at == s->end || (*s->at != ',' && *s->at != '}')) return fail(s, SCAN_MALFORMED);
-        if (*s->at == '}') return true;
-        s->at = skip_whitespace(s->at + 1, s->end);
+        has_more = *s->at == ',';
+        if (has_more) s->at = skip_whitespace(s->at + 1, s->end);
     }
+    *out = (struct scan_value){.text = text_slice(start, (size_t)(++s->at - start)), .kind = SCAN_OBJECT};
+    return true;
 }
 
-static void clear_values(const struct scan_keys *keys, struct scan_value *values)
+/* The last value of a repeated key wins, so the fields found in its earlier values are removed. Doing so once, at the
+ * end, keeps the time linear. */
+static void drop_replaced(const struct parser *s)
 {
-    for (uint32_t i = 0; i < keys->count; i++) values[i].kind = SCAN_MISSING;
-    for (uint32_t i = 0; i < keys->paths_count; i++) values[keys->count + i].kind = SCAN_UNREAD;
-}
-
-static enum scan_status read_envelope(const struct scan_keys *keys, const struct top_level *top,
-                                      struct scan_event *event, struct scan_value *values)
-{
-    clear_values(keys, values);
-    event->is_envelope = true;
-    event->body = top->data.text;
-    event->timestamp = top->timestamp;
-    struct scan_cursor cursor = scan_cursor_of(event->body);
-    struct scan_value key, value;
-    for (uint32_t members = 1; scan_next_member(&cursor, &key, &value); members++) {
-        if (members > LIMIT_PAYLOAD_FIELDS_MAX) return SCAN_TOO_LARGE;
-        if (scan_text_equal(&key, TEXT("timestamp"))) event->timestamp.kind = SCAN_MISSING;
-        uint32_t index = find_key(keys, &key);
-        if (index != UINT32_MAX) values[index] = value;
+    for (uint32_t i = 0; s->has_repeated_key && i < s->keys->count; i++) {
+        uint32_t parent = s->keys->by_id[i + 1].parent;
+        if (parent == 0 || s->values[i].kind == SCAN_MISSING) continue;
+        const struct scan_value *object = &s->values[parent - 1];
+        if (object->kind != SCAN_OBJECT || s->values[i].text.data < object->text.data) s->values[i].kind = SCAN_MISSING;
     }
-    if (event->timestamp.kind == SCAN_MISSING) return SCAN_OK;
-    struct scan_value name = {.kind = SCAN_STRING, .text = TEXT("timestamp")};
-    uint32_t index = find_key(keys, &name);
-    if (index != UINT32_MAX) values[index] = event->timestamp;
-    return SCAN_OK;
 }
 
 /* Classifies a payload that is not an object. Returns SCAN_NOT_OBJECT for other valid JSON, and otherwise the parse
@@ -501,20 +504,38 @@ static enum scan_status classify_non_object(struct text payload)
 static enum scan_status read_object(const struct scan_keys *keys, struct text source, struct top_level *top,
                                     struct text *body, struct scan_value *values)
 {
-    struct parser s = {.at = source.data, .end = source.data + source.length, .status = check_bytes(source)};
+    struct parser s = {source.data, source.data + source.length, check_bytes(source), keys, values, false};
+    struct scan_value object;
     if (s.status != SCAN_OK) return s.status;
     s.at = skip_whitespace(s.at, s.end);
     if (s.at == s.end || *s.at != '{') return classify_non_object(source);
-    const char *start = s.at++;
     top->event_type.kind = top->type.kind = top->data.kind = top->timestamp.kind = SCAN_MISSING;
     top->members = 0;
     top->has_others = false;
-    clear_values(keys, values);
-    if (!read_members(&s, keys, top, values)) return s.status;
-    s.at++;
+    for (uint32_t i = 0, count = keys->count; i < count; i++) values[i].kind = SCAN_MISSING;
+    if (!read_members(&s, 0, LIMIT_PAYLOAD_DEPTH_MAX, top, &object)) return s.status;
     if (skip_whitespace(s.at, s.end) != s.end) return SCAN_MALFORMED;
-    *body = text_slice(start, (size_t)(s.at - start));
+    drop_replaced(&s);
+    *body = object.text;
     return SCAN_OK;
+}
+
+static enum scan_status read_envelope(const struct scan_keys *keys, const struct top_level *top,
+                                      struct scan_event *event, struct scan_value *values)
+{
+    struct top_level data;
+    enum scan_status status = read_object(keys, top->data.text, &data, &event->body, values);
+    event->is_envelope = true;
+    if (status != SCAN_OK || data.timestamp.kind != SCAN_MISSING || top->timestamp.kind == SCAN_MISSING) return status;
+    event->timestamp = top->timestamp;
+    uint32_t id = *find_slot(keys, 0, TEXT("timestamp"));
+    if (id == 0) return SCAN_OK;
+    values[id - 1] = top->timestamp;
+    if (top->timestamp.kind != SCAN_OBJECT) return SCAN_OK;
+    struct text text = top->timestamp.text;
+    struct parser s = {text.data, text.data + text.length, SCAN_OK, keys, values, false};
+    if (read_members(&s, id, LIMIT_PAYLOAD_DEPTH_MAX, NULL, &values[id - 1])) drop_replaced(&s);
+    return s.status;
 }
 
 static bool is_empty_string(const struct scan_value *value)
@@ -553,16 +574,20 @@ enum scan_status scan_event_slow(struct scan_keys *keys, struct text payload, st
     if (status != SCAN_OK || is_empty_string(&names.event_type) || is_empty_string(&names.type) ||
         !shapes_may_learn(keys->reader.shapes))
         return status;
-    for (uint32_t i = 0; i < keys->paths_count; i++)
-        values[keys->count + i] =
-            scan_path(&values[keys->paths[i].field], keys->paths[i].segments, keys->paths[i].segments_count);
     shapes_learn(keys->reader.shapes, payload, event, values);
     return status;
 }
 
-enum scan_status scan_fields(const struct scan_keys *keys, struct text source, struct text *body,
-                             struct scan_value *values)
+enum scan_status scan_fields(struct scan_keys *keys, struct text source, struct text *body, struct scan_value *values)
 {
     struct top_level top;
-    return read_object(keys, source, &top, body, values);
+    struct scan_event event = {0};
+    enum scan_status status = SCAN_OK;
+    if (!shapes_read(keys->flat_shapes, source, &event, values)) {
+        status = read_object(keys, source, &top, &event.body, values);
+        if (status == SCAN_OK && shapes_may_learn(keys->flat_shapes))
+            shapes_learn(keys->flat_shapes, source, &event, values);
+    }
+    if (status == SCAN_OK) *body = event.body;
+    return status;
 }

@@ -18,7 +18,6 @@ enum scan_kind {
     SCAN_ESCAPED, /* A string with escapes. Decode it with scan_unescape. */
     SCAN_ARRAY, /* The slice includes the brackets. */
     SCAN_OBJECT,
-    SCAN_UNREAD, /* A nested field that has not been looked up yet. Use scan_path. */
 };
 
 struct scan_value {
@@ -44,17 +43,12 @@ struct shapes;
  * may use it at a time. Free it with scan_keys_free. */
 struct scan_keys *scan_keys_create(const struct text *names, uint32_t count);
 void scan_keys_free(struct scan_keys *keys);
-/* Path to a nested field: names[field], then segments[1], segments[2] and so on. The values of paths are stored after
- * the values of top-level fields. If a message matches no cached layout, they may be SCAN_UNREAD and must be looked up
- * with scan_path. */
-struct scan_path {
-    uint32_t field;
-    const struct text *segments;
-    uint32_t segments_count; /* At least 2. */
-};
-/* Adds nested fields to extract. Call it at most once, before the first event. The paths are borrowed. */
-void scan_keys_add_paths(struct scan_keys *keys, const struct scan_path *paths, uint32_t count);
-uint32_t scan_keys_count(const struct scan_keys *keys); /* Returns the number of names plus paths. */
+#define SCAN_TOP_LEVEL UINT32_MAX
+/* Adds the field `name` of the object at index `parent`, or of the event if that is SCAN_TOP_LEVEL. Returns the field's
+ * index in `values`, also if the set already contains it. The name is copied. */
+uint32_t scan_keys_add(struct scan_keys *keys, uint32_t parent, struct text name);
+uint32_t scan_keys_index(const struct scan_keys *keys, struct text name); /* The top-level field must be in the set. */
+uint32_t scan_keys_count(const struct scan_keys *keys);
 
 /* ---- Events ---- */
 struct scan_event {
@@ -89,8 +83,8 @@ MUST_CHECK static inline enum scan_status scan_event(struct scan_keys *keys, str
 MUST_CHECK enum scan_status scan_event_strictly(const struct scan_keys *keys, struct text payload,
                                                 struct scan_event *event, struct scan_value *values);
 
-/* Like scan_event_strictly, but does not look for an event type or an envelope. Sets *body to the whole object. */
-MUST_CHECK enum scan_status scan_fields(const struct scan_keys *keys, struct text source, struct text *body,
+/* Like scan_event, but does not look for an event type or an envelope. Sets *body to the whole object. */
+MUST_CHECK enum scan_status scan_fields(struct scan_keys *keys, struct text source, struct text *body,
                                         struct scan_value *values);
 
 /* ---- Arbitrary JSON ---- */

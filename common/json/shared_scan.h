@@ -1,6 +1,5 @@
 /* Scans each text of a message once for several readers. The scan extracts the union of their fields, and each reader
- * copies its own. The results are those of scan.h, but the paths that are left as SCAN_UNREAD can differ. Not
- * thread-safe. */
+ * copies its own. The results are those of scan.h. Not thread-safe. */
 #pragma once
 
 #include "common/json/scan.h"

@@ -10,7 +10,12 @@
 #include "common/json/value.h"
 
 #define NAMES 3u
-#define PATHS 2u /* In the result arrays, path values follow the top-level fields. */
+#define PATHS 3u /* In the result arrays, path values follow the top-level fields. */
+
+static const struct {
+    uint32_t parent;
+    const char *name;
+} paths[PATHS] = {{1, "k"}, {2, "a"}, {NAMES + 1, "k"}};
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -54,7 +59,7 @@ static void check_same(const struct scan_event *event, const struct scan_value *
 
 /* Compares the fast and strict scanners on each line. A line is scanned twice, so that the second scan uses the learned
  * shape. */
-static void compare_with_strict(struct scan_keys *keys, const struct scan_path *paths, struct text messages)
+static void compare_with_strict(struct scan_keys *keys, struct text messages)
 {
     struct text message;
     for (bool has_more = true; has_more;) {
@@ -67,9 +72,10 @@ static void compare_with_strict(struct scan_keys *keys, const struct scan_path *
             if (status != SCAN_OK) continue;
             check_same(&event, values, &expected_event, expected);
             for (size_t i = 0; i < PATHS; i++) {
-                struct scan_value nested =
-                    scan_path(&values[paths[i].field], paths[i].segments, paths[i].segments_count);
-                INVARIANT(values[NAMES + i].kind == SCAN_UNREAD || same_value(&values[NAMES + i], &nested));
+                const struct scan_value *parent = &values[paths[i].parent];
+                struct scan_value nested = {.kind = SCAN_MISSING};
+                if (parent->kind == SCAN_OBJECT) nested = scan_member(parent->text, text_of(paths[i].name));
+                INVARIANT(same_value(&values[NAMES + i], &nested) && same_value(&expected[NAMES + i], &nested));
             }
         }
     }
@@ -116,9 +122,6 @@ static bool is_control_plane_restriction(const char *message)
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    const struct text short_path[] = {TEXT("a"), TEXT("k")}, long_path[] = {TEXT("k"), TEXT("a"), TEXT("k")};
-    const struct scan_path paths[PATHS] = {{1, short_path, ARRAY_COUNT(short_path)},
-                                           {2, long_path, ARRAY_COUNT(long_path)}};
     struct text names[NAMES] = {TEXT("temperature"), TEXT("a"), TEXT("k")};
     struct text source = text_slice((const char *)data, size);
     struct scan_keys *keys = scan_keys_create(names, ARRAY_COUNT(names));
@@ -139,8 +142,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         INVARIANT(rc == ERR_EXISTS || rc == ERR_TOO_BIG || is_control_plane_restriction(why.message));
     }
     compare_widths(keys, source);
-    scan_keys_add_paths(keys, paths, PATHS);
-    compare_with_strict(keys, paths, source);
+    for (size_t i = 0; i < PATHS; i++) scan_keys_add(keys, paths[i].parent, text_of(paths[i].name));
+    compare_with_strict(keys, source);
     json_free(tree);
     scan_keys_free(keys);
     return 0;

@@ -285,19 +285,20 @@ static void find_similar(const struct program *program, struct watched_field *fi
 
 /* ---- Events and rows ---- */
 
-static enum scan_kind kind_of_field(struct text body, const struct scan_value *scanned, const struct program_path *path)
+static enum scan_kind kind_of_field(const struct pipeline *p, struct text body, const struct scan_value *scanned,
+                                    const struct program_path *path)
 {
-    struct scan_value top = scanned != NULL ? scanned[path->field] : scan_member(body, path->segments[0]);
-    if (top.kind == SCAN_MISSING || path->segments_count == 1) return top.kind;
+    if (scanned != NULL) return scanned[p->scanner.value_indexes[path - p->program->paths]].kind;
+    struct scan_value top = scan_member(body, path->segments[0]);
     return scan_path(&top, path->segments, path->segments_count).kind;
 }
 
-/* `scanned` holds the top-level fields of `body`, or is NULL. */
+/* `scanned` holds the scanned fields of `body`, or is NULL. */
 static void examine(const struct pipeline *p, struct field_watch *watch, struct text body,
                     const struct scan_value *scanned)
 {
     for (struct watched_field *field = watch->fields; field < watch->fields + watch->count; field++) {
-        enum scan_kind kind = kind_of_field(body, scanned, field->path);
+        enum scan_kind kind = kind_of_field(p, body, scanned, field->path);
         if (kind != SCAN_MISSING) {
             field->has_appeared = true;
             field->period_values += kind != SCAN_NULL;

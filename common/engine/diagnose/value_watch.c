@@ -110,15 +110,12 @@ void value_watch_sample(struct pipeline *p)
 }
 
 /* Also returns true for a field of a built event that would need decoding. */
-static bool has_field(const struct value_check *check, const struct event *event)
+static bool has_field(const struct program *program, const struct value_check *check, const struct event *event)
 {
     const struct program_path *path = check->path;
     if (event->kind != EVENT_BUILT) {
-        struct scan_value found = event->values[path->field];
-        if (found.kind != SCAN_MISSING && path->segments_count > 1)
-            found = scan_path(&found, path->segments, path->segments_count);
-        return found.kind != SCAN_MISSING && found.kind != SCAN_UNREAD &&
-               (found.kind != SCAN_NULL || check->accepts_null);
+        enum scan_kind kind = event_scanned(event, (uint32_t)(path - program->paths))->kind;
+        return kind != SCAN_MISSING && (kind != SCAN_NULL || check->accepts_null);
     }
     for (uint32_t i = 0; !event->has_parts && i < event->fields_count; i++)
         if (text_equal(event->fields[i].key, path->segments[0]))
@@ -132,7 +129,7 @@ void value_watch_examine(const struct pipeline *p, struct value_watch *watch, co
     bool lacks_key = false;
     for (struct value_check **link = &watch->checks, *check; (check = *link) != NULL;) {
         bool applies = check->site.input == PROGRAM_NONE || check->site.input == p->current.input;
-        if (applies && has_field(check, event)) {
+        if (applies && has_field(p->program, check, event)) {
             check->missing_count = 0;
             *link = check->next;
             continue;

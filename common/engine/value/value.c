@@ -93,15 +93,6 @@ enum value_order value_compare_charged(struct work *work, struct value a, struct
 }
 
 /* ---- Equality and hashing ---- */
-static const struct value *find_member(struct work *work, const struct value_member *members, uint32_t count,
-                                       struct text key)
-{
-    if (!work_charge(work, count / 16 + count * (key.length / WORK_BYTES_PER_STEP))) return NULL;
-    for (uint32_t i = 0; i < count; i++)
-        if (text_equal(members[i].key, key)) return &members[i].value;
-    return NULL;
-}
-
 bool value_equal_unquoted(struct work *work, struct value a, struct value b)
 {
     return a.kind == b.kind ? value_equal(work, a, b) : value_equal(work, operand_number(a), operand_number(b));
@@ -126,7 +117,7 @@ __attribute__((noinline)) static bool maps_equal(struct work *work, struct value
     for (uint32_t i = 0; i < a_count; i++) {
         const struct value *other = text_equal(a_members[i].key, b_members[i].key)
                                         ? &b_members[i].value
-                                        : find_member(work, b_members, b_count, a_members[i].key);
+                                        : value_find_member(work, b, b_members, b_count, a_members[i].key);
         if (other == NULL || !value_equal_unquoted(work, a_members[i].value, *other)) return false;
     }
     return true;
@@ -218,7 +209,8 @@ bool value_in(struct work *work, struct value element, struct value container)
     }
     if (container.kind == VALUE_MAP) {
         const struct value_member *members = value_members(work, container, &count);
-        return element.kind == VALUE_STRING && find_member(work, members, count, value_text(element)) != NULL;
+        return element.kind == VALUE_STRING &&
+               value_find_member(work, container, members, count, value_text(element)) != NULL;
     }
     if (container.kind != VALUE_ARRAY) return false;
     if (container.is_indexed) return array_index_contains(work, container, element);
@@ -235,7 +227,7 @@ struct value value_member(struct work *work, struct value container, struct text
     if (container.kind != VALUE_MAP) return value_null();
     uint32_t count;
     const struct value_member *members = value_members(work, container, &count);
-    const struct value *found = find_member(work, members, count, name);
+    const struct value *found = value_find_member(work, container, members, count, name);
     if (found == NULL && container.has_time && text_is(name, "timestamp")) found = &members[count].value;
     return found == NULL ? value_null() : *found;
 }

@@ -33,11 +33,18 @@ enum value_kind {
 
 struct value_member;
 /* The JSON text of an array or map from an input. It is parsed on first access and is serialized from the text. */
+struct value_key_index { /* A hash table of the keys of a parsed object. */
+    uint32_t *slots; /* Each slot holds a field index plus 1. NULL for a small object, which is searched linearly. */
+    uint32_t mask;
+    uint32_t probes;
+};
+
 struct value_source {
     struct text text;
     uint32_t parsed_generation; /* work.generation + 1 at the time of parsing, or 0 if not yet parsed. */
     uint32_t count;
     const void *parsed; /* Array of struct value or struct value_member. */
+    struct value_key_index keys; /* Valid as long as `parsed`. */
 };
 
 struct value {
@@ -195,6 +202,9 @@ const struct value_member *value_members(struct work *work, struct value map, ui
 /* Parses the fields of a JSON object into the arena. A duplicate key keeps its first position and its last value. If
  * `is_event` is set, numbers that are already in output format stay unparsed. */
 const struct value_member *value_members_of_json(struct work *work, struct text object, bool is_event, uint32_t *count);
+/* Returns the field `key` of a map, or NULL. `members` and `count` must be the result of value_members(map). */
+const struct value *value_find_member(struct work *work, struct value map, const struct value_member *members,
+                                      uint32_t count, struct text key);
 
 /* ---- Comparison ---- */
 enum value_order { VALUE_LESS, VALUE_EQUAL, VALUE_GREATER, VALUE_UNORDERED };

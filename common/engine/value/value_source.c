@@ -84,7 +84,6 @@ struct value value_of_scan(struct work *work, const struct scan_value *source)
 {
     switch (source->kind) {
     case SCAN_MISSING:
-    case SCAN_UNREAD:
     case SCAN_NULL: return value_null();
     case SCAN_FALSE: return value_bool(false);
     case SCAN_TRUE: return value_bool(true);
@@ -144,17 +143,11 @@ const struct value *value_items(struct work *work, struct value array, uint32_t 
     return source->parsed;
 }
 
-/* Detects duplicate keys while an object is parsed. Small objects use a linear search and large ones a hash table. */
-struct key_index {
-    uint32_t *slots; /* Each slot holds a field index plus 1. NULL selects the linear search. */
-    uint32_t mask;
-    uint32_t probes;
-};
 #define KEYS_SEARCHED_MAX 12u
 
-static bool key_index_init(struct key_index *index, struct work *work, uint32_t count_max)
+static bool key_index_init(struct value_key_index *index, struct work *work, uint32_t count_max)
 {
-    *index = (struct key_index){0};
+    *index = (struct value_key_index){0};
     if (count_max <= KEYS_SEARCHED_MAX) return true;
     uint32_t size = 32;
     while (size < count_max * 2) size *= 2;
@@ -164,10 +157,23 @@ static bool key_index_init(struct key_index *index, struct work *work, uint32_t 
     return index->slots != NULL;
 }
 
-/* Returns the index of `key`, or `count` if the key is new. Each probe costs a step so that colliding keys cannot block
- * the thread. The same limit applies to one object while step accounting is suspended. The index is arbitrary once the
+/* Returns the slot of `key`, or the empty slot where it belongs. Each probe costs a step so that colliding keys cannot
+ * block the thread. The same limit applies to one index while step accounting is suspended. Returns NULL once the
  * budget is exhausted. */
-static uint32_t key_index_add(struct key_index *index, struct work *work, const struct value_member *members,
+static uint32_t *key_index_find(struct value_key_index *index, struct work *work, const struct value_member *members,
+                                struct text key)
+{
+    uint64_t hash = bytes_hash(BYTES_HASH_SEED, key.data, key.length);
+    uint32_t slot = (uint32_t)(hash ^ hash >> 32) & index->mask;
+    for (; index->slots[slot] != 0; slot = (slot + 1) & index->mask) {
+        if (!work_charge(work, ++index->probes < LIMIT_EVALUATION_STEPS_MAX ? 1 : UINT64_MAX)) return NULL;
+        if (text_equal_short(members[index->slots[slot] - 1].key, key)) break;
+    }
+    return &index->slots[slot];
+}
+
+/* Returns the index of `key`, or `count` if the key is new. The index is arbitrary once the budget is exhausted. */
+static uint32_t key_index_add(struct value_key_index *index, struct work *work, const struct value_member *members,
                               uint32_t count, struct text key)
 {
     if (index->slots == NULL) {
@@ -175,20 +181,17 @@ static uint32_t key_index_add(struct key_index *index, struct work *work, const 
             if (text_equal(members[i].key, key)) return i;
         return count;
     }
-    uint64_t hash = bytes_hash(BYTES_HASH_SEED, key.data, key.length);
-    uint32_t slot = (uint32_t)(hash ^ hash >> 32) & index->mask;
-    for (; index->slots[slot] != 0; slot = (slot + 1) & index->mask) {
-        if (!work_charge(work, ++index->probes < LIMIT_EVALUATION_STEPS_MAX ? 1 : UINT64_MAX)) return 0;
-        if (text_equal(members[index->slots[slot] - 1].key, key)) return index->slots[slot] - 1;
-    }
-    index->slots[slot] = count + 1;
-    return count;
+    uint32_t *slot = key_index_find(index, work, members, key);
+    if (slot == NULL) return 0;
+    if (*slot == 0) *slot = count + 1;
+    return *slot - 1;
 }
 
 /* The fields must be counted before they are stored. Up to this many are cached, so most objects are scanned once. */
 #define MEMBERS_CACHED_MAX 32u
 
-const struct value_member *value_members_of_json(struct work *work, struct text object, bool is_event, uint32_t *count)
+static const struct value_member *parse_members(struct work *work, struct text object, bool is_event,
+                                                struct value_key_index *index, uint32_t *count)
 {
     *count = 0;
     if (!work_charge(work, object.length / WORK_BYTES_PER_STEP)) return NULL;
@@ -198,8 +201,7 @@ const struct value_member *value_members_of_json(struct work *work, struct text 
     while (cached < MEMBERS_CACHED_MAX && scan_next_member(&cursor, &keys[cached], &values[cached])) cached++;
     uint32_t total = cached + count_members(cursor);
     struct value_member *members = work_alloc(work, total * sizeof *members);
-    struct key_index index;
-    if (members == NULL || !key_index_init(&index, work, total)) return NULL;
+    if (members == NULL || !key_index_init(index, work, total)) return NULL;
     struct scan_value key, value;
     uint32_t done = 0;
     for (uint32_t i = 0; i < cached || scan_next_member(&cursor, &key, &value); i++) {
@@ -208,7 +210,7 @@ const struct value_member *value_members_of_json(struct work *work, struct text 
             value = values[i];
         }
         struct text name = unescaped(work, &key);
-        uint32_t at = key_index_add(&index, work, members, done, name);
+        uint32_t at = key_index_add(index, work, members, done, name);
         if (at == done) members[done++].key = name;
         bool is_unparsed = is_event && value.kind == SCAN_NUMBER && number_is_shortest(value.text);
         members[at].value = is_unparsed ? value_unparsed(value.text) : value_of_scan(work, &value);
@@ -217,17 +219,37 @@ const struct value_member *value_members_of_json(struct work *work, struct text 
     return members;
 }
 
+const struct value_member *value_members_of_json(struct work *work, struct text object, bool is_event, uint32_t *count)
+{
+    return parse_members(work, object, is_event, &(struct value_key_index){0}, count);
+}
+
 const struct value_member *value_members(struct work *work, struct value map, uint32_t *count)
 {
     *count = map.count;
     if (!map.is_source) return map.members;
     struct value_source *source = map.source;
     if (source->parsed_generation != work->generation + 1) {
-        source->parsed = value_members_of_json(work, source->text, false, &source->count);
+        source->parsed = parse_members(work, source->text, false, &source->keys, &source->count);
         source->parsed_generation = source->parsed == NULL ? 0 : work->generation + 1;
     }
     *count = source->count;
     return source->parsed;
+}
+
+const struct value *value_find_member(struct work *work, struct value map, const struct value_member *members,
+                                      uint32_t count, struct text key)
+{
+    if (map.is_source && count > KEYS_SEARCHED_MAX) {
+        struct value_key_index index = {.slots = map.source->keys.slots, .mask = map.source->keys.mask};
+        if (!work_charge(work, key.length / WORK_BYTES_PER_STEP)) return NULL;
+        const uint32_t *slot = key_index_find(&index, work, members, key);
+        return slot == NULL || *slot == 0 ? NULL : &members[*slot - 1].value;
+    }
+    if (!work_charge(work, count / 16 + count * (key.length / WORK_BYTES_PER_STEP))) return NULL;
+    for (uint32_t i = 0; i < count; i++)
+        if (text_equal(members[i].key, key)) return &members[i].value;
+    return NULL;
 }
 
 /* Parses a value recursively for parse(), whose result must obey the same limits as any other expression result. */

@@ -106,28 +106,12 @@ struct value event_as_part(struct work *work, const struct event *event)
     return value_map_of_fields(work, members, count, true);
 }
 
-/* Reads a path directly from the JSON text, which is cheaper than parsing a nested object for one field. The scanner
- * has usually located the value already. The step charge must be the same in both cases. */
-static struct value read_path(struct work *work, const struct event *event, const struct program_path *path,
-                              uint32_t nested)
-{
-    const struct scan_value *field = &event->values[path->field];
-    if (path->segments_count == 1) return value_of_scan(work, field);
-    uint64_t levels = path->segments_count - 1;
-    if (field->kind != SCAN_OBJECT || !work_charge(work, levels * (field->text.length / WORK_BYTES_PER_STEP)))
-        return value_null();
-    if (nested != PROGRAM_NONE && event->values[nested].kind != SCAN_UNREAD)
-        return value_of_scan(work, &event->values[nested]);
-    struct scan_value found = scan_path(field, path->segments, path->segments_count);
-    return value_of_scan(work, &found);
-}
-
 /* Not inlined, so that the fast path for numbers in event_read_path() needs no stack frame. */
 __attribute__((noinline)) static struct value find_path(struct work *work, const struct event *event,
                                                         const struct program *program, uint32_t index)
 {
     const struct program_path *path = &program->paths[index];
-    if (event->kind != EVENT_BUILT) return event->cache[index] = read_path(work, event, path, event->nested[index]);
+    if (event->kind != EVENT_BUILT) return event->cache[index] = value_of_scan(work, event_scanned(event, index));
     if (event->has_parts && event->captures != NULL) return read_number(event_captured(work, event, index));
     struct value found = event->has_parts ? part_path(work, event, path) : built_field(event, path->segments[0]);
     if (UNLIKELY(event->is_unnested)) work_record_reread(work, value_size_bytes(found));
@@ -142,11 +126,9 @@ __attribute__((noinline)) static struct value read_long_number(struct text text,
 struct value event_read_path(struct work *work, const struct event *event, const struct program *program,
                              uint32_t index)
 {
-    const struct program_path *path = &program->paths[index];
-    bool is_number =
-        event->kind != EVENT_BUILT && path->segments_count == 1 && event->values[path->field].kind == SCAN_NUMBER;
+    bool is_number = event->kind != EVENT_BUILT && event_scanned(event, index)->kind == SCAN_NUMBER;
     if (UNLIKELY(!is_number)) return find_path(work, event, program, index);
-    struct text text = event->values[path->field].text;
+    struct text text = event_scanned(event, index)->text;
     struct number_short simple;
     if (UNLIKELY(!number_read_short(text, &simple))) return read_long_number(text, &event->cache[index]);
     return event->cache[index] = value_of_parsed(number_of_short(&simple));

@@ -223,13 +223,13 @@ TEST(empty_type_field_falls_back_to_the_other_type_field)
 
 TEST(nested_fields_are_extracted_with_cached_shapes)
 {
-    static const struct text down[] = {{"d", 1}, {"temperature", 11}}, deeper[] = {{"d", 1}, {"a", 1}, {"b", 1}};
-    static const struct scan_path paths[] = {{4, down, 2}, {4, deeper, 3}};
     struct scan_keys *keys = scan_keys_create(names, VALUES);
-    struct scan_value values[VALUES + 2];
+    struct scan_value values[VALUES + 3];
     struct scan_event event;
-    scan_keys_add_paths(keys, paths, 2);
-    CHECK_INT(scan_keys_count(keys), VALUES + 2);
+    CHECK_INT(scan_keys_add(keys, 4, TEXT("temperature")), VALUES);
+    CHECK_INT(scan_keys_add(keys, scan_keys_add(keys, 4, TEXT("a")), TEXT("b")), VALUES + 2);
+    CHECK_INT(scan_keys_add(keys, 4, TEXT("a")), VALUES + 1);
+    CHECK_INT(scan_keys_count(keys), VALUES + 3);
     for (unsigned i = 0; i < 20; i++) {
         char message[128], expected[16];
         bool is_deep = i % 2 != 0; /* Alternate between two shapes. Only the second shape contains d.a.b. */
@@ -239,12 +239,11 @@ TEST(nested_fields_are_extracted_with_cached_shapes)
         snprintf(expected, sizeof expected, "%u.5", i * i);
         CHECK_INT(scan_event(keys, text_slice(message, (size_t)length), &event, values), SCAN_OK);
         CHECK_TEXT(values[VALUES].text, expected);
-        CHECK_INT(values[VALUES + 1].kind, is_deep ? SCAN_TRUE : SCAN_MISSING);
+        CHECK_INT(values[VALUES + 2].kind, is_deep ? SCAN_TRUE : SCAN_MISSING);
     }
     CHECK_INT(scan_event(keys, TEXT("{\"d\":{\"temperature\":7}}"), &event, values), SCAN_OK);
-    CHECK_INT(values[VALUES].kind, SCAN_UNREAD); /* The message is too short for the shape cache. */
-    CHECK_TEXT(scan_path(&values[4], down, 2).text, "7");
-    CHECK_INT(scan_path(&values[4], deeper, 3).kind, SCAN_MISSING);
+    CHECK_TEXT(values[VALUES].text, "7"); /* The message is too short for the shape cache. */
+    CHECK_INT(values[VALUES + 2].kind, SCAN_MISSING);
     scan_keys_free(keys);
 }
 
