@@ -22,7 +22,18 @@ struct reader {
     void *self;
     struct text_builder key;
     const struct stage *sink; /* For alarms_render(). */
+    bool is_single; /* For alarms_visit(). */
 };
+
+static bool is_active(const struct stage *stage, struct cell *cell)
+{
+    return cell != NULL && alarm_state_of(stage, cell)->is_active;
+}
+
+static uint32_t steps_of(const struct stage *stage, struct cell *cell)
+{
+    return is_active(stage, cell) ? STEPS_PER_ALARM + cell->head[RETAINED_EVENT_TEXT].length / 4 : STEPS_PER_CELL;
+}
 
 /* The high half of the position is an index into p->alarms.stages, and the low half is a cell index. */
 static bool walk(struct reader *reader, uint64_t *position)
@@ -34,13 +45,12 @@ static bool walk(struct reader *reader, uint64_t *position)
         for (; (uint32_t)*position < stage->store.cells_used; (*position)++) {
             if (work_steps_spent(work) > STEPS_PER_CALL) return false;
             reader->cell = stage->store.cells[(uint32_t)*position];
-            bool is_active = reader->cell != NULL && alarm_state_of(stage, reader->cell)->is_active;
-            work_record(work, is_active ? STEPS_PER_ALARM + reader->cell->head[RETAINED_EVENT_TEXT].length / 4
-                                        : STEPS_PER_CELL);
-            if (!is_active) continue;
+            work_record(work, steps_of(stage, reader->cell));
+            if (!is_active(stage, reader->cell)) continue;
             work_begin(work);
             reader->read(reader);
             work_batch_end(work);
+            if (reader->is_single) return true;
         }
     }
     return true;
@@ -89,6 +99,29 @@ static void view_alarm(struct reader *reader)
 bool alarms_list(struct pipeline *p, uint64_t *position, alarms_view_fn visit, void *self)
 {
     return read_alarms(&(struct reader){.p = p, .read = view_alarm, .visit = visit, .self = self}, position);
+}
+
+bool alarms_get_notes(struct pipeline *p, uint32_t alarm, struct alarm_notes *out)
+{
+    if (alarm >= p->alarms.count) return false;
+    const struct stage *stage = p->alarms.stages[alarm];
+    struct alarm_context *context = stage->context;
+    if (context->notes_count < stage->store.cells_used) {
+        free(context->notes);
+        context->notes_count = stage->store.cells_capacity;
+        context->notes = mem_zalloc_array(context->notes_count, sizeof *context->notes);
+    }
+    *out = (struct alarm_notes){stage->op->type, context->notes, stage->store.cells_used};
+    return true;
+}
+
+uint32_t alarms_visit(struct pipeline *p, uint32_t alarm, uint32_t note, alarms_view_fn visit, void *self)
+{
+    const struct stage *stage = p->alarms.stages[alarm];
+    if (is_active(stage, stage->store.cells[note]))
+        (void)read_alarms(&(struct reader){.p = p, .read = view_alarm, .visit = visit, .self = self, .is_single = true},
+                          &(uint64_t){(uint64_t)alarm << 32 | note});
+    return steps_of(stage, stage->store.cells[note]);
 }
 
 void alarms_list_blind(const struct pipeline *p, alarms_view_fn visit, void *self)

@@ -27,6 +27,24 @@ struct alarm_view { /* One active or clearing key. Valid only during the callbac
 typedef void (*alarms_view_fn)(void *self, const struct alarm_view *view);
 /* Visits the active and clearing keys in no particular order. */
 bool alarms_list(struct pipeline *pipeline, uint64_t *position, alarms_view_fn visit, void *self);
+
+/* A reader can cache what it has derived from a key's `key`, `since_ms` and labels. The engine zeroes the note when
+ * these change, or when the key becomes active or inactive. Notes are not part of the state. */
+#define ALARM_TAG_MAX (UINT64_MAX >> 2)
+struct alarm_note {
+    uint64_t id, tag : 62, is_active : 1, is_selected : 1;
+    int64_t since_ms;
+};
+struct alarm_notes { /* One note for each place that can hold a key of an alarm. Valid until the next input. */
+    struct text stream;
+    struct alarm_note *items;
+    uint32_t count;
+};
+/* Returns false if the pipeline has no more than `alarm` alarms. */
+bool alarms_get_notes(struct pipeline *pipeline, uint32_t alarm, struct alarm_notes *out);
+/* Visits the key of one note, if it is active or clearing. Returns the work in evaluation steps. */
+uint32_t alarms_visit(struct pipeline *pipeline, uint32_t alarm, uint32_t note, alarms_view_fn visit, void *self);
+
 /* Visits the keys whose recent events could not be judged (diagnose/blind_keys.h), in one call. The views have only
  * `stream`, `line` and `key`. */
 void alarms_list_blind(const struct pipeline *pipeline, alarms_view_fn visit, void *self);

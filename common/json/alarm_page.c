@@ -102,11 +102,10 @@ void alarm_page_add(struct alarm_page *page, struct alarm_rank rank, struct text
     if (page->count >= 2 * page->limit || page->bytes >= 2 * (size_t)LIMIT_PAGE_BYTES_MAX) trim(page);
 }
 
-void alarm_page_keep_range(struct alarm_page *page)
+void alarm_page_narrow(struct alarm_page *page, struct alarm_page *range, bool is_exact)
 {
-    trim(page);
-    while (page->count > 0) free(page->items[--page->count].json);
-    page->bytes = 0;
+    if (is_exact && range->count > range->limit) trim(range);
+    if (range->is_cut) cut_after(page, range->last);
 }
 
 /* ---- JSON ---- */

@@ -37,8 +37,9 @@ bool alarm_page_set_cursor(struct alarm_page *page, struct text cursor); /* Retu
 bool alarm_page_wants(const struct alarm_page *page, struct alarm_rank rank);
 /* Copies an alarm, which is a JSON object whose fields `since` and `id` match the rank. */
 void alarm_page_add(struct alarm_page *page, struct alarm_rank rank, struct text json);
-/* Removes the alarms but keeps the end of the page. A first pass can thus add empty strings to find that end. */
-void alarm_page_keep_range(struct alarm_page *page);
+/* Ends the page where `range` ends. A first pass can thus add empty strings to `range` to find that end. Without
+ * `is_exact`, this takes constant time, but the end can be up to a page too late. */
+void alarm_page_narrow(struct alarm_page *page, struct alarm_page *range, bool is_exact);
 /* Returns a writer for one more element of the array "counts". */
 struct json_writer alarm_page_count_writer(struct alarm_page *page);
 /* Copies one more element of the array "blind", unless that has LIMIT_BLIND_KEYS_MAX of them. */

@@ -12,6 +12,7 @@
 struct collection {
     struct arena arena; /* Owns the strings of `filter`. */
     struct alarm_filter filter;
+    struct alarm_range range;
     struct alarm_page page;
     uint32_t pending;
     struct thread_task start; /* Ends the extra count of `pending` after host_list_alarms has returned. */
@@ -34,6 +35,7 @@ static void release(struct collection *collection)
     alarm_page_write(&collection->page, &(struct json_writer){.out = &reply});
     collection->done(collection->arg, text_builder_view(&reply));
     alarm_page_free(&collection->page);
+    alarm_page_free(&collection->range.page);
     arena_free(&collection->arena);
     free(collection);
 }
@@ -96,6 +98,7 @@ static void start_reading(struct collection *collection, const struct pipeline_s
         .collection = collection,
         .listing = {.runner = slot->runner,
                     .filter = &collection->filter,
+                    .range = &collection->range,
                     .page = {.limit = page->limit, .has_cursor = page->has_cursor, .cursor = page->cursor}}};
     collection->pending++;
     data_thread_post(slot->runner->thread, &reading->task);
@@ -132,6 +135,7 @@ int host_list_alarms(struct host *host, const struct json *request, host_reply_f
     all.filter.alarm = copy_field(&all.arena, request, "alarm");
     all.filter.key = copy_field(&all.arena, request, "key");
     all.filter.search = copy_field(&all.arena, request, "search");
+    all.range = (struct alarm_range){PTHREAD_MUTEX_INITIALIZER, all.page};
     struct collection *collection = memcpy(mem_alloc(sizeof all), &all, sizeof all);
     for (const struct json *named = json_first(pipelines); named != NULL; named = json_next(named)) {
         struct text label;

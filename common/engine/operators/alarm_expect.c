@@ -118,8 +118,10 @@ void alarm_on_row(struct pipeline *p, const struct table *table, const struct ce
 /* ---- Whole tables ---- */
 void alarm_request_match(struct pipeline *p)
 {
-    for (uint32_t i = 0; i < p->alarms.count; i++)
+    for (uint32_t i = 0; i < p->alarms.count; i++) {
         p->alarms.needs_match |= p->alarms.stages[i]->op->alarm->form == PROGRAM_ALARM_ABSENCE;
+        ((struct alarm_context *)p->alarms.stages[i]->context)->notes_count = 0;
+    }
     if (p->alarms.needs_match) p->scheduler.due_ms = INT64_MIN;
 }
 

@@ -161,7 +161,10 @@ void alarm_output_run(struct pipeline *p, struct stage *stage, const struct alar
     /* An alarm is raised only once, so its output must not expire because the window before it has closed late. */
     uint64_t overdue_ms = p->scheduler.overdue_ms;
     p->scheduler.overdue_ms = 0;
-    ((struct alarm_context *)stage->context)->output = output;
+    struct alarm_context *context = stage->context;
+    context->output = output;
+    if (output->transition != ALARM_REPEATED && output->cell->index < context->notes_count)
+        context->notes[output->cell->index] = (struct alarm_note){0};
     p->alarms.announcing = output->transition == ALARM_REPEATED ? NULL : stage;
     if (alarm_has_event(output->cell))
         retained_event_deliver(p, stage, key, output->cell->head, complete_output);

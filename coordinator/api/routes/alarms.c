@@ -195,8 +195,11 @@ static void on_deleted_alarms_listed(struct request *req, struct text json)
 {
     struct json *page = NULL;
     INVARIANT(json_parse_trusted(&page, json) == 0);
-    const struct json *active = json_first(json_get(page, "alarms")),
-                      *found = active != NULL ? active : json_first(json_get(page, "unavailable"));
+    const struct json *active = json_first(json_get(page, "alarms"));
+    /* The page is empty if its alarm has ended while it was read. */
+    for (const struct json *c = json_first(json_get(page, "counts")); c != NULL && active == NULL; c = json_next(c))
+        if (json_u64_or(c, "active", 0) > 0) active = c;
+    const struct json *found = active != NULL ? active : json_first(json_get(page, "unavailable"));
     if (found != NULL) {
         request_fail(req, 409, "confirmation_required",
                      "Pipeline '%s' %s active alarms that would stay raised at its sinks, because it is not running or "

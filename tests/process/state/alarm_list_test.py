@@ -1,5 +1,6 @@
 """Tests the list of active alarms and the removal of an alarm, through the API and the CLI."""
 import json
+import random
 
 from tests.harness import stateful
 from tests.harness.alarms import low_level, publish, set_levels, wait_total
@@ -10,6 +11,11 @@ from tests.harness.webhook import Webhook
 
 PLAIN = '# This rule has no .alarm(when: true).\nstream Copy = Tank.from(mq, topic: "other").to(mq, topic: "out")'
 ODD_KEYS = [7, "8", "", None, True, "true", 1.5, ["a", 1], ["a", "2"], "x" * 20000, 'q"\\/%#?\u00e9\x1b', 2**62 + 1]
+START_MS = 1767225600000
+
+
+def processed(api):
+    return [max(op["in"] or 0 for op in api.get(f"pipelines/g/{name}/operators").json["operators"]) for name in "ab"]
 
 
 def cli_alarms(cluster, *flags):
@@ -68,6 +74,47 @@ def test_pages_list_each_alarm_of_all_shards_once_and_newest_first():
         api.put("pipeline-groups/g?wait=9&allow_duplicates=true", rescaled).require_success()
         wait_until(lambda: len(wait_total(cluster, 2500, "group=g")["counts"]) == 2, 60, "the new shards")
         assert [a["id"] for a in cli_alarms(cluster, "--group", "g")] == [a["id"] for a in listed]
+
+
+def test_each_page_shows_the_current_alarms_while_they_and_the_filters_change():
+    rng, raised, count = random.Random(1), {}, 300
+    with Cluster(coordinators=1, workers=1) as cluster:
+        api = cluster.api()
+        cluster.add_mqtt_connector()
+        source = low_level().replace('"tanks"', '"tanks", time: ts, idle: null')
+        cluster.deploy("g", {"a": source, "b": source})
+        ids, cursors = {}, {"": None, "search=south": None, "key=7": None}
+        for step in range(21):
+            if step == 10:
+                taken, saved = api.post("pipelines/g/a/checkpoint"), dict(raised)
+            changes = []
+            for key in rng.sample(range(count), count if step == 0 else 30):
+                if raised.pop(key, None) is None:
+                    raised[key] = step, rng.choice(["north", "south"])
+                zone = raised.get(key, (0, ""))[1]
+                changes.append({"id": key, "level": 5 if zone else 50, "zone": zone, "ts": START_MS + step * 1000})
+            publish(cluster, changes)
+            wait_until(lambda: processed(api) == [count + 30 * step] * 2, 60, "the inputs")
+            if step == 0:
+                ids = {(a["pipeline"], a["key"]): a["id"] for a in api.get("alarms?limit=1000").json["alarms"]}
+            query = list(cursors)[step // 3 % 3]
+            ranks = sorted(
+                (-since, ids[pipeline, key], key, zone)
+                for pipeline in "ab"
+                for key, (since, zone) in raised.items()
+                if query in ("", f"search={zone}", f"key={key}")
+            )
+            text, last = cursors[query] or ("", ())
+            rest = [rank for rank in ranks if rank > last]
+            page = api.get(f"alarms?limit=25&{query}{text}").json
+            listed = [(a["id"], a["key"], a["labels"]["zone"]) for a in page["alarms"]]
+            assert listed == [rank[1:] for rank in rest[:25]]
+            assert (page["total"], page["next"] is not None) == (len(ranks), len(rest) > 25)
+            assert [c["active"] for c in page["counts"]] == [len(raised)] * 2
+            cursors[query] = page["next"] and (f"&cursor={page['next']}", (*rest[24][:2], count))
+        wait_total(cluster, len(raised), "pipeline=a")
+        cluster.workers[0].api.post(f"{taken.json['pipeline_id']}/restore", taken.body).require_success()
+        assert sorted(a["key"] for a in cli_alarms(cluster, "--pipeline", "a")) == sorted(saved)
 
 
 def test_blind_keys_are_listed_until_an_event_is_judged():

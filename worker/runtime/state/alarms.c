@@ -14,7 +14,11 @@
 #include "worker/runtime/runner_data.h"
 
 #define EVENT_BYTES_MAX (16u << 10) /* A larger event is not listed. */
-#define CALLS_PER_SLICE 4u /* Each call of the engine takes about a millisecond. */
+#define STEPS_PER_SLICE 400000u /* A few milliseconds. */
+#define BLOCK_NOTES 64u
+/* A prime above any number of blocks. It scrambles their order, so that the end of the page is found early even if the
+ * keys are stored in the order of their raises. */
+#define BLOCK_STRIDE 2654435761ull
 
 /* The id omits the number of the shard, because a key can move to another one. */
 static uint64_t id_of(const struct runner *runner, const struct alarm_view *view)
@@ -24,7 +28,8 @@ static uint64_t id_of(const struct runner *runner, const struct alarm_view *view
     return text_hash(text_hash(text_hash(BYTES_HASH_SEED, pipeline), view->stream), view->key);
 }
 
-/* ---- Listing. The first pass counts the alarms and finds the range of the page. The second serializes only those. */
+/* ---- Listing. The first pass counts the alarms and finds the range of the page. The second serializes only those.
+ * Both read the engine's notes, so a further page evaluates only its own alarms and those that have changed. */
 
 static bool has_text(struct scan_value value, const char *wanted)
 {
@@ -94,8 +99,10 @@ static void on_blind(void *self, const struct alarm_view *view)
     alarm_page_add_blind(&listing->page, text_builder_view(&json));
 }
 
-static void add_alarm(struct alarm_listing *listing, const struct alarm_view *view, struct alarm_rank rank)
+static void add_alarm(void *self, const struct alarm_view *view)
 {
+    struct alarm_listing *listing = self;
+    struct alarm_rank rank = {listing->note->since_ms, listing->note->id};
     OWNED(text_builder) json = {0}, labels = {0};
     struct json_writer w = json_writer_of(&json);
     char id[ALARM_ID_BYTES];
@@ -150,26 +157,70 @@ static void add_transitions(struct alarm_listing *listing)
         if (recent->has_transition) add_transition(listing, &recent->transition, number);
 }
 
-static void count_alarm(struct alarm_listing *listing, struct text stream)
+static uint64_t *count_of(struct alarm_listing *listing, struct text stream)
 {
     uint64_t *count = map_get(&listing->counts, stream);
     if (count == NULL) (void)map_put(&listing->counts, stream, count = arena_zalloc(&listing->arena, sizeof *count));
-    ++*count;
+    return count;
 }
 
-static void on_listed(void *self, const struct alarm_view *view)
+static void fill_note(void *self, const struct alarm_view *view)
 {
     struct alarm_listing *listing = self;
-    struct alarm_rank rank = {clock_later(view->since_ms, 0), id_of(listing->runner, view)};
-    if (listing->is_second_pass) {
-        if (alarm_page_wants(&listing->page, rank) && is_selected(listing, view, rank.id, TEXT("")))
-            add_alarm(listing, view, rank);
-        return;
+    struct alarm_note *note = listing->note;
+    note->id = id_of(listing->runner, view);
+    note->since_ms = clock_later(view->since_ms, 0);
+    note->is_active = true;
+    note->is_selected = is_selected(listing, view, note->id, TEXT(""));
+}
+
+/* Hashes all that a note depends on, apart from its key. */
+static uint64_t tag_of(const struct alarm_listing *listing)
+{
+    const struct alarm_filter *filter = listing->filter;
+    const char *texts[] = {listing->runner->label, filter->alarm, filter->key, filter->search};
+    uint64_t tag = bytes_hash(BYTES_HASH_SEED, (uint64_t[]){filter->has_id, filter->id}, 2 * sizeof(uint64_t));
+    for (size_t i = 0; i < ARRAY_COUNT(texts); i++)
+        tag = texts[i] == NULL ? bytes_hash(tag, "\xff", 1) : bytes_hash(tag, texts[i], strlen(texts[i]) + 1);
+    return tag | 1;
+}
+
+/* Adds a rank, unless it is NULL, and ends the listing's page where the range ends. */
+static void update_range(struct alarm_listing *listing, const struct alarm_rank *rank)
+{
+    pthread_mutex_lock(&listing->range->lock);
+    if (rank != NULL) alarm_page_add(&listing->range->page, *rank, TEXT(""));
+    alarm_page_narrow(&listing->page, &listing->range->page, rank == NULL);
+    pthread_mutex_unlock(&listing->range->lock);
+}
+
+/* Returns true if the pass has read all notes of the alarm. */
+static bool read_notes(struct alarm_listing *listing, struct alarm_notes notes, uint32_t *steps)
+{
+    struct pipeline *pipeline = listing->runner->pipeline;
+    uint64_t tag = tag_of(listing) & ALARM_TAG_MAX, *count = count_of(listing, notes.stream);
+    if (listing->position == 0) listing->blocks = (notes.count + BLOCK_NOTES - 1) / BLOCK_NOTES;
+    while (listing->position < listing->blocks * BLOCK_NOTES) {
+        uint32_t first = (uint32_t)(listing->position / BLOCK_NOTES * BLOCK_STRIDE % listing->blocks) * BLOCK_NOTES;
+        for (uint32_t i = first + listing->position % BLOCK_NOTES; i < first + BLOCK_NOTES; i++, listing->position++) {
+            if (++*steps > STEPS_PER_SLICE) return false;
+            if (i >= notes.count) continue;
+            struct alarm_note *note = listing->note = &notes.items[i];
+            if (note->tag != tag) {
+                *note = (struct alarm_note){.tag = tag & ALARM_TAG_MAX};
+                *steps += alarms_visit(pipeline, listing->alarm, i, fill_note, listing);
+            }
+            struct alarm_rank rank = {note->since_ms, note->id};
+            *count += note->is_active && !listing->is_second_pass;
+            listing->page.total += note->is_selected && !listing->is_second_pass;
+            if (!note->is_selected || !alarm_page_wants(&listing->page, rank)) continue;
+            if (listing->is_second_pass)
+                *steps += alarms_visit(pipeline, listing->alarm, i, add_alarm, listing);
+            else
+                update_range(listing, &rank);
+        }
     }
-    count_alarm(listing, view->stream);
-    if (!is_selected(listing, view, rank.id, TEXT(""))) return;
-    listing->page.total++;
-    alarm_page_add(&listing->page, rank, TEXT(""));
+    return true;
 }
 
 static void put_counts(struct alarm_listing *listing)
@@ -192,22 +243,24 @@ enum alarm_progress alarm_listing_continue(struct alarm_listing *listing)
     const struct runner *runner = listing->runner;
     if (runner->member->is_converting) return ALARMS_UNAVAILABLE;
     /* The shards that replace a frozen runner list its alarms. */
-    if (runner->data->is_frozen && listing->position == 0 && !listing->is_second_pass) return ALARMS_LISTED;
+    if (runner->data->is_frozen && listing->counts.count == 0 && !listing->is_second_pass) return ALARMS_LISTED;
     if (listing->filter->wants_transitions) {
         add_transitions(listing);
         return ALARMS_LISTED;
     }
-    for (uint32_t i = 0; i < CALLS_PER_SLICE; i++) {
-        if (!alarms_list(runner->pipeline, &listing->position, on_listed, listing)) continue;
-        if (listing->is_second_pass) return ALARMS_LISTED;
-        put_counts(listing);
-        if (!listing->page.has_cursor) alarms_list_blind(runner->pipeline, on_blind, listing);
-        if (listing->page.total == 0) return ALARMS_LISTED;
-        alarm_page_keep_range(&listing->page);
-        listing->is_second_pass = true;
+    struct alarm_notes notes;
+    if (listing->is_second_pass) update_range(listing, NULL);
+    if (listing->is_second_pass && listing->page.total == 0) return ALARMS_LISTED;
+    for (uint32_t steps = 0; alarms_get_notes(runner->pipeline, listing->alarm, &notes); listing->alarm++) {
+        if (!read_notes(listing, notes, &steps)) return ALARMS_YIELDED;
         listing->position = 0;
     }
-    return ALARMS_YIELDED;
+    if (listing->is_second_pass) return ALARMS_LISTED;
+    put_counts(listing);
+    if (!listing->page.has_cursor) alarms_list_blind(runner->pipeline, on_blind, listing);
+    listing->is_second_pass = true;
+    listing->alarm = 0;
+    return ALARMS_YIELDED; /* The first passes of the other pipelines narrow the range meanwhile. */
 }
 
 void alarm_listing_free(struct alarm_listing *listing)

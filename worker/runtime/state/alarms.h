@@ -1,6 +1,8 @@
 /* Lists, removes and restores the active alarms of a runner. */
 #pragma once
 
+#include <pthread.h>
+
 #include "common/base/arena.h"
 #include "common/base/map.h"
 #include "common/json/alarm_page.h"
@@ -14,13 +16,20 @@ struct alarm_filter { /* See docs/reference/api/alarms.md. The strings may be NU
     bool wants_transitions; /* Lists the transitions among the recent outputs instead of the active alarms. */
 };
 
-struct alarm_listing { /* Set the first three fields in a zeroed struct. */
+struct alarm_range { /* Shared by the listings of one request, which then serialize only one page in total. */
+    pthread_mutex_t lock;
+    struct alarm_page page; /* Has only ranks. */
+};
+
+struct alarm_listing { /* Set the first four fields in a zeroed struct. */
     struct runner *runner;
     const struct alarm_filter *filter;
+    struct alarm_range *range;
     struct alarm_page page;
     /* The remaining fields are private. */
     bool is_second_pass;
-    uint64_t position;
+    uint32_t alarm, blocks, position; /* The progress of the pass. `blocks` is fixed while it reads one alarm. */
+    struct alarm_note *note; /* The note that is being filled. */
     struct map counts; /* Maps the name of a stream to its number of alarms, a uint64_t in `arena`. */
     struct arena arena;
     struct text_builder scratch;
