@@ -27,10 +27,27 @@ static void row_key(struct text_builder *out, const char *group, const char *pip
     text_append_format(out, "%s/%s", group == NULL ? "" : group, pipeline);
 }
 
+static const char age[] = "\"seconds_since_last_message\":";
+
+static void row_age(struct telemetry_row *row, uint64_t seconds, uint64_t now_ms)
+{
+    struct text_builder json = {0};
+    char *rest = row->json;
+    for (char *key; (key = strstr(rest, age)) != NULL;) {
+        text_append(&json, text_slice(rest, (size_t)(key - rest) + strlen(age)));
+        uint64_t sum = strtoull(key + strlen(age), &rest, 10) + seconds;
+        json_put_u64(&(struct json_writer){.out = &json}, sum < JSON_INTEGER_MAX ? sum : JSON_INTEGER_MAX);
+    }
+    text_append_cstr(&json, rest);
+    free(row->json);
+    row->json = text_builder_take(&json);
+    row->reading.at_ms = now_ms;
+}
+
 /* Compares two rows but ignores seconds_since_last_message, which changes every second for an idle pipeline. */
 static bool is_same_row(const char *a, const char *b)
 {
-    static const char age[] = "\"seconds_since_last_message\":", digits[] = "0123456789";
+    static const char digits[] = "0123456789";
     for (const char *end_a, *end_b; (end_a = strstr(a, age)) != NULL && (end_b = strstr(b, age)) != NULL;) {
         if (end_a - a != end_b - b || memcmp(a, b, (size_t)(end_a - a)) != 0) return false;
         a = end_a + strlen(age);
@@ -115,6 +132,8 @@ void telemetry_heartbeat(struct telemetry *telemetry, const char *worker_id, uin
     OWNED(text_builder) row = {0};
     telemetry_set_totals(telemetry, worker_id, node, heartbeat->events_processed, heartbeat->pipelines_running, now_ms);
     telemetry_memory(telemetry, worker_id, heartbeat->memory_used_bytes, heartbeat->memory_limit_bytes);
+    if (heartbeat->idle_s > 0)
+        MAP_EACH (entry, &worker_of(telemetry, worker_id)->rows) row_age(entry->value, heartbeat->idle_s, now_ms);
     for (uint32_t i = 0; i < heartbeat->pipelines_count; i++) {
         const struct wire_pipeline_metrics *pipeline = &heartbeat->pipelines[i];
         struct rate_reading reading = {

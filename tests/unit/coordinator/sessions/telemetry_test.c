@@ -1,4 +1,5 @@
 /* Tests the collection of worker metrics and their exchange between coordinators. */
+#include "common/base/rng.h"
 #include "coordinator/sessions/telemetry.h"
 
 #include <stdlib.h>
@@ -86,6 +87,42 @@ TEST(row_revision_ignores_elapsed_time)
     CHECK(telemetry_row(&telemetry, instance)->revision > first);
     CHECK_INT(telemetry_row(&telemetry, instance)->revision, telemetry.revision);
     telemetry_free(&telemetry);
+    state_free(&state);
+}
+
+TEST(omitting_idle_metrics_does_not_change_the_rows)
+{
+    struct telemetry full = {0}, sparse = {0};
+    struct state state;
+    struct rng rng;
+    const struct instance *instance = deploy(&state);
+    struct wire_connector_health connectors[] = {health, health};
+    struct wire_pipeline_metrics row = metrics;
+    struct wire_idleness sent = {0};
+    uint32_t omitted = 0;
+    uint64_t *counters[] = {&row.events_in, &row.lost, &row.sessions_lost, &connectors[1].messages_received};
+    rng_init(&rng, 1);
+    row.health = connectors;
+    row.health_count = 2;
+    for (uint64_t now_ms = 3000; now_ms < 3000000; now_ms += 3000) {
+        struct wire_heartbeat next = {.pipelines = &row, .pipelines_count = 1};
+        uint64_t change = rng_below(&rng, 100);
+        for (int i = 0; i < 2; i++) connectors[i].seconds_since_last_message += 3;
+        if (change < 4) ++*counters[change];
+        if (change == 3) connectors[1].seconds_since_last_message = 0;
+        connectors[0].is_connected ^= change == 4;
+        if (change == 5) connectors[0].last_error = connectors[0].last_error == NULL ? "refused" : NULL;
+        telemetry_heartbeat(&full, "w-1", 1, &next, now_ms);
+        wire_heartbeat_omit_idle(&next, &sent, now_ms);
+        omitted += next.pipelines_count == 0;
+        telemetry_heartbeat(&sparse, "w-1", 1, &next, now_ms);
+        CHECK_STR(telemetry_row(&sparse, instance)->json, telemetry_row(&full, instance)->json);
+        CHECK_INT(telemetry_row(&sparse, instance)->reading.at_ms, now_ms);
+        CHECK_INT(sparse.revision, full.revision);
+    }
+    CHECK(omitted > 700);
+    telemetry_free(&full);
+    telemetry_free(&sparse);
     state_free(&state);
 }
 
