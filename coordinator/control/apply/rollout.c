@@ -1,16 +1,19 @@
-/* Rolling updates of a pipeline group (docs/internals/adr/0020-check-edits.md). Instances are updated one at a time in
- * spec order, and each keeps its old program (instance.program) until its step. A step ends when the instance runs,
- * waits for a connector or a worker, or fails. The outcome never changes the stored spec or connectors.
+/* Rolling updates of a pipeline group (docs/internals/adr/0020-check-edits.md). Instances are updated in spec order,
+ * and each keeps its old program (instance.program) until its step. A step ends when each of its instances runs, waits
+ * for a connector or a worker, or fails. The outcome never changes the stored spec or connectors.
  *
  * A new update supersedes a rollout in progress. */
 #include <string.h>
 
 #include "common/base/mem.h"
 #include "common/catalog/connector_type.h"
+#include "coordinator/control/state/formats.h"
 #include "coordinator/control/state/instance_index.h"
 #include "coordinator/control/apply/machine.h"
 
 #define NOT_IN_SPEC UINT32_MAX /* Value of instance.pipeline for an instance that is not in the active spec. */
+/* The cost of a step grows with the size of the group, so each step takes one more instance for this many in total. */
+#define INSTANCES_PER_WIDTH 20u
 
 /* ---- Selecting the instances to update ---- */
 
@@ -171,13 +174,31 @@ static bool advance_carriers(struct change *change, const struct group *group)
     return is_busy;
 }
 
+/* Replicas, shards and the successors of a changed feed depend on the order of their steps. */
+static bool may_share_step(const struct instance *instance)
+{
+    return instance->reshard == RESHARD_NONE && spec_pipeline_instances(instance_spec(instance)) == 1 &&
+           spec_pipeline_instances(&instance->group->spec->pipelines.items[instance->pipeline]) == 1;
+}
+
 static void start_step(struct change *change, struct instance *next)
 {
-    struct instance *leaving = must_leave_before(next->group, next);
-    if (leaving != NULL)
+    const struct group *group = next->group;
+    struct instance *leaving = must_leave_before(group, next);
+    if (leaving != NULL) {
         start_leaving(change, leaving);
-    else
-        update_start(change, next);
+        return;
+    }
+    bool is_shared = control_format(change->c) >= 11 && may_share_step(next);
+    uint32_t more = is_shared ? group->rollout.total / INSTANCES_PER_WIDTH : 0;
+    update_start(change, next);
+    for (uint32_t i = 0; i < group->instances.count && more > 0; i++) {
+        struct instance *other = group->instances.items[i];
+        if (other->roll != ROLL_WAITING) continue;
+        if (!may_share_step(other)) return;
+        update_start(change, other);
+        more--;
+    }
 }
 
 void rollout_continue(struct change *change, struct group *group)

@@ -66,6 +66,50 @@ TEST(changed_pipelines_roll_one_by_one_in_spec_order)
     world_free(&w);
 }
 
+/* Puts 45 pipelines, of which p4 has two replicas. */
+static void put_many(struct world *w, const char *program)
+{
+    OWNED(text_builder) spec = {0};
+    text_append_cstr(&spec, "{'name':'g','pipelines':[");
+    for (int i = 0; i < 45; i++)
+        text_append_format(&spec, "%s{'name':'p%d','source':'%s','replicas':%d}", i == 0 ? "" : ",", i, program,
+                           i == 4 ? 2 : 1);
+    text_append_cstr(&spec, "]}");
+    CHECK_INT(world_put(w, spec.data, "mq"), 0);
+}
+
+/* Updates all pipelines. `expected` has a digit for the number of instances in each step. */
+static void roll_many(uint32_t format, const char *expected)
+{
+    struct world w;
+    OWNED(text_builder) widths = {0};
+    world_init(&w);
+    w.control->raised_format = format;
+    CHECK_INT(world_join(&w, "w1", 1), 0);
+    CHECK_INT(world_connector(&w, "mq", "b1"), 0);
+    put_many(&w, "old");
+    world_settle(&w);
+    put_many(&w, "new");
+    struct instance *const *all = (struct instance *const *)group(&w)->instances.items;
+    for (uint32_t first = 0, end = 0; first < 46 && widths.length < 50; first = end) {
+        while (end < 46 && all[end]->roll == ROLL_STARTED) end++;
+        text_append_format(&widths, "%u", end - first);
+        for (uint32_t i = 0; i < 46; i++) CHECK_STR(instance_spec(all[i])->source, i < end ? "new" : "old");
+        CHECK(world_survives_snapshot(&w));
+        for (uint32_t i = end; i > first; i--) CHECK_INT(report(&w, all[i - 1]->name, RUN_RUNNING), 0);
+    }
+    CHECK_STR(state_of(&w), "done");
+    CHECK_INT(group(&w)->rollout.done, 46);
+    CHECK_STR(widths.data, expected);
+    world_free(&w);
+}
+
+TEST(a_large_rollout_has_wider_steps_except_for_replicas_and_in_format_10)
+{
+    roll_many(11, "311133333333333331");
+    roll_many(0, "1111111111111111111111111111111111111111111111");
+}
+
 TEST(failed_pipeline_keeps_its_update_and_blocks_no_other)
 {
     struct world w;
