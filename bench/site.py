@@ -233,16 +233,17 @@ def idle_cost(rig, seconds):
 
 
 def idle(sizes):
-    rows = []
-    hundred = counting_rules(100, qos=1), lambda events: [range(phase_of(n), events, EVERY) for n in range(100)]
-    for rules, oracle in (THREE_RULES, three_rules_results), hundred:
+    rows, cpu = [], []
+    many = counting_rules(150, qos=1), lambda events: [range(phase_of(n), events, EVERY) for n in range(150)]
+    for rules, oracle in (THREE_RULES, three_rules_results), many:
         with running(rules, oracle) as rig:
             rig.send(RATE, 0.5)
-            time.sleep(2)  # Let the timers of the last inputs expire.
+            time.sleep(5)  # Let the timers of the last inputs and of the new files expire.
             samples = [idle_cost(rig, sizes["idle_seconds"]) for _ in range(sizes["rounds"])]
             rows += summary(f"idle_{len(rules)}_rules", samples, wakeups=50)
+            cpu.append(rows[-1]["value"])
             rig.send(RATE, 0.6)
-    return rows
+    return [*rows, row("idle.cpu_ratio", cpu[1] / cpu[0], "x", sizes["rounds"], 2)]
 
 
 def window_results(rig):

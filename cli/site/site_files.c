@@ -19,7 +19,7 @@ struct origin { /* The file that contains a reference. */
 
 static void add_path(struct site_files *files, const char *path)
 {
-    if (files->lists_paths) map_put_cstr(&files->paths, path, files);
+    map_put_cstr(&files->paths, path, files);
 }
 
 static void add_data(struct site_files *files, const char *path)
@@ -133,7 +133,7 @@ void site_files_add(struct site_files *files, const char *path)
         else if (entry->fts_info == FTS_DNR || entry->fts_info == FTS_ERR)
             files->is_incomplete = true;
         else if (entry->fts_info == FTS_D || entry->fts_info == FTS_DP)
-            continue;
+            add_path(files, entry->fts_path);
         else if (spec_file_has_suffix(entry->fts_path))
             add_spec(files, entry->fts_path);
         else if (is_root || input_has_extension(entry->fts_path, ".vpl"))

@@ -6,8 +6,8 @@
 
 struct site_files { /* Starts zeroed. */
     struct map existing; /* The file set (input.h) of the programs, spec files, imports and data files. */
-    bool lists_paths; /* Set by the caller. Requests `paths`, which takes longer. */
-    struct map paths; /* The keys are the paths of these files and of the connectors' certificates, even if missing. */
+    struct map paths; /* The keys are the paths of these files, even if missing, and of the folders. */
+    bool lists_paths; /* Set by the caller. Also requests computed paths and all certificates, which takes longer. */
     bool is_incomplete; /* A file or a folder could not be read or parsed. */
     struct map visited; /* Private. */
 };

@@ -11,6 +11,7 @@ import signal
 import socket
 import ssl
 import subprocess
+import time
 import urllib.request
 
 import pytest
@@ -218,6 +219,69 @@ def test_watch_applies_edits_and_keeps_state_through_bad_ones(tmp_path, plant):
         (plant.site / "more").mkdir()
         save(site, plant.site / "more/beat.vpl", "stream Beat = timer(1h)\n", "group more: created")
         save(site, plant.site / "more/beat.vpl", None, "group more has no files in site and is kept")
+
+
+def test_an_edited_import_of_many_rules_keeps_every_result(tmp_path, plant):
+    (plant.site / "total.vpl").unlink()
+    (plant.site / "version.vpl").write_text("const VERSION = 1\n")
+    for number in range(40):
+        rule = TOTAL.replace(".to(", f".emit(n, rule: {number}, version: VERSION).to(")
+        (plant.site / f"r{number}.vpl").write_text('import "version.vpl"\n' + rule)
+    with RunProcess(tmp_path, "site", "--watch"):
+        sent = 0
+
+        def is_updated():
+            nonlocal sent
+            sent += 1
+            plant.device.publish("in", '{"v": 1}', 1)
+            wait_until(lambda: len(plant.outputs) >= 40 * sent, 60, "the results")
+            return all(output["version"] == 2 for output in plant.outputs[-40:])
+
+        assert not is_updated()
+        (plant.site / "version.vpl").write_text("const VERSION = 2\n")
+        wait_until(is_updated, 120, "the new version of all rules")
+    for number in range(40):
+        outputs = [output for output in plant.outputs if output["rule"] == number]
+        assert [output["n"] for output in outputs] == list(range(1, sent + 1))
+        assert outputs == sorted(outputs, key=lambda output: output["version"])
+
+
+def test_a_site_that_has_been_idle_notices_every_kind_of_change(tmp_path):
+    def rewrite(folder):  # Keeps the inode, the size and the modification time.
+        before = (folder / "limit.vpl").stat()
+        (folder / "limit.vpl").write_text("const LIMIT = 2\n")
+        os.utime(folder / "limit.vpl", ns=(before.st_atime_ns, before.st_mtime_ns))
+
+    def relink(folder):
+        (folder / "other.vpl").write_text("const LIMIT = 2\n")
+        (folder / "new").symlink_to("other.vpl")
+        (folder / "new").replace(folder / "link.vpl")
+
+    rule = 'import "../link.vpl"\nstream S = E.where(v > LIMIT)\n'
+    changes = [
+        (rewrite, "pipeline r: updated"),
+        (relink, "pipeline r: updated"),
+        (lambda folder: (folder / "site/empty/new.vpl").write_text("stream N = E\n"), "group empty: created"),
+        (lambda folder: (folder / "missing.vpl").write_text("const LIMIT = 1\n"), "pipeline broken: created"),
+        (lambda folder: (folder / "site/r.vpl").unlink(), "site/r has no rule in site and is kept"),
+    ]
+    with contextlib.ExitStack() as stack:
+        sites = []
+        for folder in (tmp_path / str(number) for number in range(len(changes) + 1)):
+            (folder / "site/empty").mkdir(parents=True)
+            (folder / "limit.vpl").write_text("const LIMIT = 1\n")
+            (folder / "link.vpl").symlink_to("limit.vpl")
+            (folder / "site/r.vpl").write_text(rule)
+            (folder / "site/kept.vpl").write_text("stream K = E\n")
+            (folder / "site/broken.vpl").write_text(rule.replace("link", "missing").replace(">", "<"))
+            sites.append(stack.enter_context(RunProcess(folder, "site", "--watch")))
+        time.sleep(4.5)  # The sites then read only the metadata of their files.
+        counts = [len(site.lines) for site in sites]
+        for number, (change, _) in enumerate(changes):
+            change(tmp_path / str(number))
+        sites[-1].api.delete("pipelines/site/kept").require_success()
+        for site, since, reaction in zip(sites, counts, [*(line for _, line in changes), "site/kept was deleted"]):
+            site.wait_line(reaction, 60, since)
 
 
 def test_a_full_audit_file_replaces_the_previous_one(tmp_path, plant):
