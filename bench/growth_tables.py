@@ -11,6 +11,19 @@ def event_file(events: Iterable[dict[str, object]]) -> str:
     return "".join(f"@{10 * i}ms {json.dumps(event)}\n" for i, event in enumerate(events))
 
 
+def shared_row(count: int) -> Job:
+    """All 10,000 keys follow one row. It is sent again every second, and only a column that no rule reads changes."""
+    events = event_file(
+        {"type": "Site", "site": 1, "limit": 80, "uptime": i}
+        if i % 100 == 0
+        else {"type": "R", "id": i % 10_000, "site": 1, "t": 90 if i % 1000 == 1 else 20}
+        for i in range(count)
+    )
+    program = "stream S = R.lookup(Site, site).partition_by(id).alarm(when: t > {}, for: 1m)\n".format
+    # The control also stores every key, because its delay is an expression.
+    return "repeated row of all alarm keys", program("Site.limit"), program("80").replace("1m", "site * 1m"), events
+
+
 def decoding(count: int) -> Iterable[Job]:
     """Each of 100 items decodes the message. The control decodes it once, in an operator of its own."""
     frame = bytes(range(200))
@@ -39,4 +52,4 @@ def varying_tags(count: int) -> Job:
 def jobs(quick: bool) -> list[Job]:
     """Returns the name, the measured program, the control program and the event file of each job."""
     scale = 1 if quick else 5
-    return [*decoding(5000 * scale), varying_tags(500 * scale)]
+    return [shared_row(50_000 * scale), *decoding(5000 * scale), varying_tags(500 * scale)]

@@ -60,6 +60,11 @@ struct cell *string_index_next(struct string_index *index, const struct store *s
     return NULL;
 }
 
+void string_index_remove(struct string_index *index, const struct cell *cell)
+{
+    unlink_node(index->links, cell->index);
+}
+
 struct cell *string_index_take(struct string_index *index, const struct store *store, struct text string)
 {
     struct cell *cell = string_index_next(index, store, string, NULL);

@@ -19,6 +19,8 @@ void string_index_update(struct string_index *index, const struct store *store, 
  * order is not reproducible. */
 struct cell *string_index_next(struct string_index *index, const struct store *store, struct text string,
                                const struct cell *previous);
+/* Takes a cell that string_index_next() has returned out of the index. A rebuild can add it again. */
+void string_index_remove(struct string_index *index, const struct cell *cell);
 /* Takes a cell with that string out of the index and returns it, or NULL. The caller removes it from the store. */
 struct cell *string_index_take(struct string_index *index, const struct store *store, struct text string);
 /* Discards the index. Call this whenever cells are added to the store in any other way. */
