@@ -143,6 +143,7 @@ static void reduce(struct pipeline *p, struct stage *stage, struct cell *cell, u
 {
     const struct operator_class *class = stage->class;
     struct retained *values = record_at(stage, cell, row);
+    if (row != HEAD) cell_touch_rows(&stage->store, cell, row, row + 1);
     if (class == &join_class)
         reduce_captures(p, stage, values, stage->op->join->captures, stage->op->join->captures_count);
     else if (class == &match_class && row != HEAD)

@@ -73,6 +73,28 @@ static void plan_steps(struct match *m)
     }
     for (uint32_t i = 0; i < program->steps_count; i++) classify_step(m, i);
 }
+/* An equality in a step is not indexed, because its prefilter is faster than a search among scattered values. */
+static void plan_transitions(struct match *m)
+{
+    const struct program_match *program = m->program;
+    m->transitions = mem_zalloc_array(program->negations_count + program->steps_count, sizeof *m->transitions);
+    for (uint32_t i = 0; i < program->negations_count + program->steps_count; i++) {
+        struct transition *transition = &m->transitions[i];
+        bool is_negation = i < program->negations_count;
+        uint32_t step = i - program->negations_count;
+        if (is_negation) transition->steps = program->negations[i].active;
+        for (uint32_t at = 0; !is_negation && at <= step; at++)
+            if (at < step ? step <= m->step_plans[at].required : program_loop_repeats(program->steps[at].loop))
+                transition->steps |= UINT32_C(1) << at;
+        const struct program_condition *condition =
+            is_negation ? &program->negations[i].condition : &program->steps[step].condition;
+        if (condition->comparisons_count == 0 || m->spans_count == MATCH_SPANS_MAX ||
+            (!is_negation && condition->comparisons->kind == PREDICATE_EQUAL))
+            continue;
+        transition->comparison = condition->comparisons;
+        m->spans[transition->span = m->spans_count++] = transition;
+    }
+}
 /* True if one event can affect runs with different inferred keys. */
 static bool has_unkeyed_step(const struct program_match *program)
 {
@@ -178,6 +200,7 @@ struct match *match_create(const struct program_match *program)
     m->given = mem_zalloc_array(program->captures_count + 1, sizeof *m->given);
     find_captures(m);
     plan_steps(m);
+    plan_transitions(m);
     plan_run_layout(m);
     m->matches_once = program->groups_count > 1 || !program_loop_repeats(program->steps[program->steps_count - 1].loop);
     const struct program_condition *first = &program->steps[0].condition;
@@ -204,6 +227,7 @@ void match_free(struct match *m)
     bytes_buffer_free(&m->last_match.key);
     free(m->step_plans);
     free(m->prefilters);
+    free(m->transitions);
     free(m->counts);
     free(m->events);
     free(m->affects_runs);

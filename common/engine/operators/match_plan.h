@@ -32,11 +32,20 @@ struct prefilter { /* A range check, computed from the current event, that quick
 };
 #define MATCH_PREFILTERS 32u /* Equals the maximum number of steps. */
 #define MATCH_PREFILTER_ALL ((struct prefilter){.low = -INFINITY, .high = INFINITY})
+#define MATCH_SPANS_MAX 4u /* Maximum number of comparisons by which the runs of a large cell are indexed. */
+struct transition { /* A step or a negation. */
+    uint32_t steps; /* Bitmap of the last matched steps of the runs to which it applies. */
+    uint32_t span; /* The position in match.spans, if `comparison` is set. */
+    const struct program_comparison *comparison; /* The indexed comparison of its condition, or NULL. */
+};
 struct match {
     const struct program_match *program;
     struct step_plan *step_plans;
     /* One per step, for the current event. A prefilter passes all runs until it is computed. */
     struct prefilter *prefilters;
+    struct transition *transitions; /* The negations, followed by the steps. */
+    const struct transition *spans[MATCH_SPANS_MAX]; /* The transitions that have an indexed comparison. */
+    uint32_t spans_count;
     /* Values captured from the current event. Equivalent captures use the slot of the first one. */
     struct retained *shared;
     /* Bitmap of the steps whose only transition is to the next step (no loop or optional step). */

@@ -16,6 +16,7 @@ void match_shift(struct pipeline *p, struct stage *stage, struct cell *cell, int
     const struct match *m = stage->context;
     (void)p;
     if (m->has_sliding_start) match_loop_shift(m->step_plans[0].loop, cell, by_ms);
+    cell_touch_rows(&stage->store, cell, 0, cell->rows_count);
     for (uint32_t i = 0; i < cell->rows_count; i++) {
         struct run *run = run_at(stage, cell, i);
         run->deadline_ms = clock_shifted(run->deadline_ms, by_ms);

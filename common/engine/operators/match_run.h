@@ -1,5 +1,5 @@
 /* The stored form of a run, which is a partial match of a sequence pattern. A run is one row of a cell. The row's
- * values are the captures, and its bytes hold struct run. Only match.c and match_run.c use this header. */
+ * values are the captures, and its bytes hold struct run. Only the sequence operator changes runs. */
 #pragma once
 
 #include "common/engine/operators/match_plan.h"
@@ -48,6 +48,29 @@ static inline void update_deadline(const struct match *m, struct run *run)
         if (first < run->deadline_ms) run->deadline_ms = first;
         if (last < run->deadline_ms) run->deadline_ms = last;
     }
+}
+static inline struct value run_capture(const struct match *m, struct loop_run run, uint32_t index)
+{
+    const struct program_capture *capture = &m->program->captures[index];
+    if (UNLIKELY(m->has_computed) && match_loop_computes(m->program, capture))
+        return match_loop_read(m->step_plans[capture->step].loop, run, index);
+    return retained_get_field(&run.row[index], &run.p->vm.work);
+}
+/* Evaluates code that reads the captures of a run. */
+static inline struct value run_evaluate(const struct match *m, struct loop_run run, const struct program_code *code)
+{
+    struct pipeline *p = run.p;
+    for (const struct instruction *in = &p->program->instructions[code->start], *end = in + code->count; in < end; in++)
+        if (in->opcode == OP_GIVEN) m->given[in->a] = run_capture(m, run, in->a);
+    p->vm.given = m->given;
+    return vm_evaluate(&p->vm, code);
+}
+/* Returns the run's side of a comparison. */
+static inline struct value run_operand(const struct match *m, struct loop_run run,
+                                       const struct program_comparison *comparison)
+{
+    return comparison->capture == PROGRAM_NONE ? run_evaluate(m, run, &comparison->run_value)
+                                               : retained_get_field(&run.row[comparison->capture], &run.p->vm.work);
 }
 
 /* Callbacks of match_class. See struct operator_class. */

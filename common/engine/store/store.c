@@ -63,6 +63,15 @@ static size_t cell_size(const struct store *store, uint32_t key_bytes)
 {
     return sizeof(struct cell) + store->key_offset + key_bytes;
 }
+static size_t summaries_size(const struct store *store, uint32_t capacity)
+{
+    if (LIKELY(capacity <= STORE_SUMMARIZED_ROWS_MIN)) return 0;
+    return 2 * (size_t)store_tree_rows(capacity) / STORE_LEAF_ROWS * store->layout.summary_bytes;
+}
+static size_t rows_size(const struct store *store, uint32_t capacity)
+{
+    return capacity * store->row_bytes + summaries_size(store, capacity);
+}
 static void clear_rows(struct store *store, const struct cell *cell, uint32_t count)
 {
     if (!retained_may_have_block(&store->pool)) return;
@@ -75,7 +84,7 @@ static void cell_free(struct store *store, struct cell *cell)
                                   cell->rows_count * store->row_bytes);
     clear_rows(store, cell, cell->rows_count);
     if (store->row_bytes > 0)
-        pool_free(&store->pool, cell_rows(store, cell)->data, cell_rows(store, cell)->capacity * store->row_bytes);
+        pool_free(&store->pool, cell_rows(store, cell)->data, rows_size(store, cell_rows(store, cell)->capacity));
     retained_release_all(&store->pool, cell->head, store->layout.head.values);
     pool_free(&store->pool, cell, cell_size(store, cell->key_length + cell->key_extra_length));
 }
@@ -274,6 +283,21 @@ void store_remove(struct store *store, struct cell *cell)
 }
 
 /* ---- Rows ---- */
+__attribute__((noinline)) static void mark_stale(const struct store *store, const struct cell *cell, uint32_t first,
+                                                 uint32_t end)
+{
+    const struct cell_rows *rows = cell_rows(store, cell);
+    int64_t base = store_tree_rows(rows->capacity) + rows->first;
+    for (int64_t low = (base + first) / STORE_LEAF_ROWS, high = (base + end - 1) / STORE_LEAF_ROWS; low > 0;
+         low /= 2, high /= 2)
+        for (int64_t node = low; node <= high; node++) *(uint8_t *)cell_summary(store, cell, (uint32_t)node) = 0;
+}
+void cell_touch_rows(const struct store *store, const struct cell *cell, uint32_t first, uint32_t end)
+{
+    if (UNLIKELY(store->layout.summary_bytes > 0) && cell_rows(store, cell)->capacity > STORE_SUMMARIZED_ROWS_MIN &&
+        first < end)
+        mark_stale(store, cell, first, end);
+}
 /* Moves `count` rows. Positions are relative to the start of the buffer, not to the first row. */
 static void rows_move(const struct store *store, const struct cell_rows *to, uint32_t to_position,
                       const struct cell_rows *from, uint32_t from_position, uint32_t count)
@@ -288,9 +312,10 @@ static void rows_move(const struct store *store, const struct cell_rows *to, uin
 __attribute__((noinline)) static void rows_resize(struct store *store, struct cell *cell, uint32_t capacity)
 {
     struct cell_rows *rows = cell_rows(store, cell), old = *rows;
-    *rows = (struct cell_rows){.data = pool_alloc(&store->pool, capacity * store->row_bytes), .capacity = capacity};
+    *rows = (struct cell_rows){.data = pool_alloc(&store->pool, rows_size(store, capacity)), .capacity = capacity};
     rows_move(store, rows, 0, &old, old.first, cell->rows_count);
-    pool_free(&store->pool, old.data, old.capacity * store->row_bytes);
+    pool_free(&store->pool, old.data, rows_size(store, old.capacity));
+    cell_touch_rows(store, cell, 0, capacity);
 }
 /* Resizes or compacts the row buffer when the queue reaches its end. The queue moves through the whole buffer over
  * time, so at most half of it is left free to limit the cache footprint. */
@@ -306,6 +331,7 @@ __attribute__((noinline)) static void rows_reserve(struct store *store, struct c
     }
     rows_move(store, rows, 0, rows, rows->first, cell->rows_count);
     rows->first = 0;
+    cell_touch_rows(store, cell, 0, rows->capacity);
 }
 struct retained *cell_push(struct store *store, struct cell *cell)
 {
@@ -315,6 +341,7 @@ struct retained *cell_push(struct store *store, struct cell *cell)
     memset(row, 0, store->row_stride);
     if (store->layout.has_split_rows) memset(cell_row_bytes(store, cell, cell->rows_count), 0, store->layout.row.bytes);
     cell->rows_count++;
+    cell_touch_rows(store, cell, cell->rows_count - 1, cell->rows_count);
     pool_charge(&store->pool, store->row_bytes);
     return row;
 }
@@ -324,6 +351,7 @@ struct retained *cell_insert(struct store *store, struct cell *cell, uint32_t in
     const struct cell_rows *rows = cell_rows(store, cell);
     if (LIKELY(index + 1 == cell->rows_count)) return last;
     rows_move(store, rows, rows->first + index + 1, rows, rows->first + index, cell->rows_count - 1 - index);
+    cell_touch_rows(store, cell, index, cell->rows_count);
     memset(cell_row_bytes(store, cell, index), 0, store->layout.row.bytes);
     return memset(cell_row(store, cell, index), 0, store->row_stride);
 }
@@ -332,6 +360,7 @@ void cell_shift(struct store *store, struct cell *cell, uint32_t count)
     if (store->row_bytes == 0) return;
     struct cell_rows *rows = cell_rows(store, cell);
     clear_rows(store, cell, count);
+    cell_touch_rows(store, cell, 0, count);
     rows->first += count;
     cell->rows_count -= count;
     pool_refund(&store->pool, count * store->row_bytes);
@@ -342,7 +371,7 @@ void cell_shift(struct store *store, struct cell *cell, uint32_t count)
 void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_t end,
                  bool (*should_remove)(const void *bytes))
 {
-    const struct cell_rows *rows = cell_rows(store, cell);
+    struct cell_rows *rows = cell_rows(store, cell);
     uint32_t oldest = 0; /* Leading rows can be removed without moving the others. */
     while (first == 0 && oldest < end && should_remove(cell_row_bytes(store, cell, oldest))) oldest++;
     uint32_t kept = first += oldest;
@@ -352,7 +381,15 @@ void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_
         else if (kept++ < i)
             rows_move(store, rows, rows->first + kept - 1, rows, rows->first + i, 1);
     }
-    if (kept < end) rows_move(store, rows, rows->first + kept, rows, rows->first + end, cell->rows_count - end);
+    cell_touch_rows(store, cell, first, end);
+    if (kept < end && kept < cell->rows_count - end) { /* Close the gap from its shorter side. */
+        cell_touch_rows(store, cell, 0, first);
+        rows_move(store, rows, rows->first + end - kept, rows, rows->first, kept);
+        rows->first += end - kept;
+    } else if (kept < end) {
+        cell_touch_rows(store, cell, end, cell->rows_count);
+        rows_move(store, rows, rows->first + kept, rows, rows->first + end, cell->rows_count - end);
+    }
     cell->rows_count -= end - kept;
     pool_refund(&store->pool, (end - kept) * store->row_bytes);
     cell_shift(store, cell, oldest);

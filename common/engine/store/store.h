@@ -21,6 +21,7 @@ struct store_layout {
     struct store_record head, row;
     /* Store the raw bytes of all rows in a separate array, for operators that scan all rows per event. */
     bool has_split_rows;
+    uint32_t summary_bytes; /* The size of a summary of rows, a multiple of 8, or 0. See cell_summary(). */
     bool has_tick_keys; /* Each cell's key is the store's tick just before the cell was created. */
     struct budget *budget; /* The budget that the state is charged to. Borrowed. May be NULL. */
 };
@@ -160,6 +161,27 @@ void cell_shift(struct store *store, struct cell *cell, uint32_t count); /* Remo
 /* Removes the rows in [first, end) for which the callback returns true. The other rows keep their order. */
 void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_t end,
                  bool (*should_remove)(const void *bytes));
+
+/* ---- Summaries of rows ----
+ *
+ * If the layout has `summary_bytes`, a cell with many rows has space for a segment tree over its row buffer. Node 1 is
+ * the root, the children of node n are 2n and 2n + 1, and a leaf covers STORE_LEAF_ROWS positions. The operator
+ * computes the summaries. The store zeroes the first byte of those whose rows are added, removed or moved. Summaries
+ * are neither serialized nor charged to the budget. */
+#define STORE_SUMMARIZED_ROWS_MIN 64u /* Only cells with more rows than this have summaries. */
+#define STORE_LEAF_ROWS 8u
+/* Returns the number of positions that the root covers. */
+static inline int64_t store_tree_rows(uint32_t capacity)
+{
+    return INT64_C(1) << (32 - __builtin_clz(capacity - 1));
+}
+static inline void *cell_summary(const struct store *store, const struct cell *cell, uint32_t node)
+{
+    const struct cell_rows *rows = cell_rows(store, cell);
+    return rows->data + rows->capacity * store->row_bytes + (size_t)node * store->layout.summary_bytes;
+}
+/* Marks the summaries of the rows in [first, end) as stale. Call it after changing these rows. */
+void cell_touch_rows(const struct store *store, const struct cell *cell, uint32_t first, uint32_t end);
 
 /* Prefetches three cache lines, which covers a cell or two typical rows. Functions that only prefetch must be
  * force-inlined. GCC otherwise treats them as having no effect and removes the calls. */
