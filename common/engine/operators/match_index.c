@@ -13,7 +13,8 @@ static struct value comparable(enum predicate_kind kind, struct value v)
     return v.kind == VALUE_BOOL ? value_int(v.boolean) : v;
 }
 /* Returns a run's span. Its position in the cell decides how often this is called, so it must have no side effects. */
-static struct span span_of(const struct run_search *search, const struct program_comparison *comparison, uint32_t index)
+static struct run_span span_of(const struct run_search *search, const struct program_comparison *comparison,
+                               uint32_t index)
 {
     struct vm *vm = &search->p->vm;
     struct store *store = &search->stage->store;
@@ -25,21 +26,21 @@ static struct span span_of(const struct run_search *search, const struct program
     if (has_allocated) work_rewind(&vm->work, mark);
     /* A string must last as long as the summary, so it must be stored in the row. */
     is_known &= v.kind != VALUE_STRING || (!has_allocated && comparison->capture != PROGRAM_NONE);
-    if (!is_known) return (struct span){0};
-    return value_is_null(v) ? (struct span){.low.kind = VALUE_UNSET} : (struct span){v, v};
+    if (!is_known) return (struct run_span){0};
+    return value_is_null(v) ? (struct run_span){.low.kind = VALUE_UNSET} : (struct run_span){v, v};
 }
-static void widen(struct span *span, const struct span *other)
+static void widen(struct run_span *span, const struct run_span *other)
 {
     if (other->low.kind == VALUE_UNSET) return;
     enum value_order order = value_compare(other->low, span->low);
     if (order == VALUE_UNORDERED) {
-        *span = span->low.kind == VALUE_UNSET ? *other : (struct span){0};
+        *span = span->low.kind == VALUE_UNSET ? *other : (struct run_span){0};
         return;
     }
     if (order == VALUE_LESS) span->low = other->low;
     if (value_compare(other->high, span->high) == VALUE_GREATER) span->high = other->high;
 }
-static bool may_be_true(enum predicate_kind kind, struct value event_value, const struct span *span)
+static bool may_be_true(enum predicate_kind kind, struct value event_value, const struct run_span *span)
 {
     if (span->low.kind == VALUE_UNSET || value_is_null(event_value)) return false;
     event_value = comparable(kind, event_value);
@@ -56,7 +57,7 @@ static void summarize_run(const struct run_search *search, uint32_t index, struc
     out->deadline_ms = run->deadline_ms;
     for (uint32_t i = 0; search->spans != 0 && i < m->spans_count; i++)
         out->spans[i] = (m->spans[i]->steps & out->steps) != 0 ? span_of(search, m->spans[i]->comparison, index)
-                                                               : (struct span){.low.kind = VALUE_UNSET};
+                                                               : (struct run_span){.low.kind = VALUE_UNSET};
 }
 /* Returns the up-to-date summary of a node that covers `length` rows from `first` on. Some of them may not exist. */
 static const struct run_summary *summarize(const struct run_search *search, uint32_t node, int64_t first,

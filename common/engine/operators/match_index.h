@@ -11,7 +11,7 @@ struct run_summary { /* Describes one run or a range of runs. */
     uint32_t steps; /* Bitmap of the runs' last matched steps. */
     int64_t deadline_ms; /* The earliest deadline. */
     /* The range of the run values of each indexed comparison. VALUE_UNSET if it is empty, and null if it is unknown. */
-    struct span {
+    struct run_span {
         struct value low, high;
     } spans[MATCH_SPANS_MAX]; /* Only the first match.spans_count are stored. */
 };
