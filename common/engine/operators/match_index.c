@@ -59,15 +59,23 @@ static void summarize_run(const struct run_search *search, uint32_t index, struc
         out->spans[i] = (m->spans[i]->steps & out->steps) != 0 ? span_of(search, m->spans[i]->comparison, index)
                                                                : (struct run_span){.low.kind = VALUE_UNSET};
 }
+static void refresh(const struct run_search *search, uint32_t node, int64_t first, int64_t length);
 /* Returns the up-to-date summary of a node that covers `length` rows from `first` on. Some of them may not exist. */
-static const struct run_summary *summarize(const struct run_search *search, uint32_t node, int64_t first,
-                                           int64_t length)
+static inline const struct run_summary *summarize(const struct run_search *search, uint32_t node, int64_t first,
+                                                  int64_t length)
+{
+    struct run_summary *summary = cell_summary(&search->stage->store, search->cell, node);
+    uint8_t detail = search->spans != 0 ? SUMMARY_COMPLETE : SUMMARY_WITHOUT_SPANS;
+    if (summary->detail >= detail) return summary;
+    refresh(search, node, first, length);
+    summary->detail = detail;
+    return summary;
+}
+__attribute__((noinline)) static void refresh(const struct run_search *search, uint32_t node, int64_t first,
+                                              int64_t length)
 {
     const struct match *m = search->stage->context;
     struct run_summary *summary = cell_summary(&search->stage->store, search->cell, node), run;
-    uint8_t detail = search->spans != 0 ? SUMMARY_COMPLETE : SUMMARY_WITHOUT_SPANS;
-    if (summary->detail >= detail) return summary;
-    summary->detail = detail;
     summary->steps = 0;
     summary->deadline_ms = STORE_NEVER;
     for (uint32_t k = 0; k < m->spans_count; k++) summary->spans[k].low.kind = VALUE_UNSET;
@@ -81,7 +89,6 @@ static const struct run_summary *summarize(const struct run_search *search, uint
         summary->deadline_ms = clock_earlier(summary->deadline_ms, part->deadline_ms);
         for (uint32_t k = 0; search->spans != 0 && k < m->spans_count; k++) widen(&summary->spans[k], &part->spans[k]);
     }
-    return summary;
 }
 const struct run_summary *match_index_total(struct stage *stage, struct cell *cell)
 {
@@ -111,8 +118,9 @@ static uint32_t find(const struct run_search *search, uint32_t from, uint32_t no
 {
     uint32_t none = search->cell->rows_count;
     if (first + length <= from || first >= none) return none;
-    /* The runs before `from` may have just changed, and their summaries are of no use to this search. */
-    if ((from == 0 || first >= from) && !is_selected(search, summarize(search, node, first, length))) return none;
+    /* A node that extends beyond the searched runs changes with most events, so descending beats refreshing it. */
+    bool is_inside = first >= from && first + length <= none;
+    if (is_inside && !is_selected(search, summarize(search, node, first, length))) return none;
     if (length > STORE_LEAF_ROWS) {
         uint32_t found = find(search, from, 2 * node, first, length / 2);
         return found != none ? found : find(search, from, 2 * node + 1, first + length / 2, length / 2);

@@ -169,7 +169,7 @@ void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_
  * computes the summaries. The store zeroes the first byte of those whose rows are added, removed or moved. Summaries
  * are neither serialized nor charged to the budget. */
 #define STORE_SUMMARIZED_ROWS_MIN 64u /* Only cells with more rows than this have summaries. */
-#define STORE_LEAF_ROWS 8u
+#define STORE_LEAF_ROWS 4u
 /* Returns the number of positions that the root covers. */
 static inline int64_t store_tree_rows(uint32_t capacity)
 {
