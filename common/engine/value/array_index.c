@@ -47,6 +47,7 @@ struct value array_index_build(struct arena *arena, struct value array)
     uint32_t *slots = (uint32_t *)(items + array.count);
     array.items = memcpy(items, array.items, items_bytes);
     array.is_indexed = true;
+    array.has_next_slot = false;
     for (uint32_t i = 0; i < array.count; i++) slots[find_slot(array, items[i])] = i + 1;
     return array;
 }

@@ -56,6 +56,7 @@ struct value {
      * visible through value_member(). */
     bool has_time : 1;
     bool is_indexed : 1; /* A hash index follows the elements of the array. See array_index.h. */
+    bool has_next_slot : 1; /* push() has built the array, and may use the slot after its elements. */
     uint32_t count; /* Number of bytes, array elements or map fields. */
     union {
         bool boolean;

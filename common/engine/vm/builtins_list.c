@@ -49,16 +49,35 @@ BUILTIN(BUILTIN_LAST)
     return args[0].kind == VALUE_ARRAY ? value_index(&vm->work, args[0], value_int(-1)) : value_null();
 }
 
+/* Appends in place if the slot after the array is free, so that a loop takes linear time. A free slot is VALUE_UNSET,
+ * and its `count` is the number of slots after it. Only the first push() to an array can take the slot. */
 BUILTIN(BUILTIN_PUSH)
 {
     uint32_t length;
     if (args[0].kind != VALUE_ARRAY) return value_null();
     const struct value *items = value_items(&vm->work, args[0], &length);
-    struct value *longer = new_items(vm, (uint64_t)length + 1);
-    if (longer == NULL) return value_null();
-    copy_items(longer, items, length);
+    struct value *longer = (struct value *)(uintptr_t)items;
+    bool is_free = args[0].has_next_slot && longer[length].kind == VALUE_UNSET;
+    uint32_t spare = is_free ? longer[length].count : 0;
+    if (spare == 0) {
+        if (is_free) longer[length] = value_null();
+        spare = is_free ? length : 1;
+        if (!work_charge(&vm->work, (length + 1) * sizeof *items / WORK_BYTES_PER_STEP)) return value_null();
+        longer = work_alloc_uncharged(&vm->work, ((size_t)length + 1 + spare) * sizeof *items);
+        if (longer == NULL) return value_null();
+        copy_items(longer, items, length);
+    }
     longer[length] = args[1];
-    return value_depth_checked(&vm->work, value_array(longer, (size_t)length + 1));
+    longer[length + 1] = (struct value){.kind = VALUE_UNSET, .count = spare - 1};
+    /* The depth of an array that push() has built is known, so only the new element needs to be examined. */
+    uint32_t known = args[0].has_next_slot ? length : 0;
+    struct value array = value_depth_checked(&vm->work, value_array(longer + known, length + 1 - known));
+    if (value_is_null(array)) return array;
+    if (known > 0 && args[0].depth > array.depth) array.depth = args[0].depth;
+    array.items = longer;
+    array.count = length + 1;
+    array.has_next_slot = true;
+    return array;
 }
 
 BUILTIN(BUILTIN_POP)
