@@ -5,6 +5,7 @@ import random
 import subprocess
 import tempfile
 
+from bench import growth_patterns, growth_tables
 from tests.harness.cluster import binary
 
 RATIO_MAX = 2
@@ -66,7 +67,11 @@ def run(quick: bool) -> list[dict[str, object]]:
     rounds = 2 if quick else 7
     with tempfile.TemporaryDirectory() as path:
         folder = pathlib.Path(path)
-        for name, expensive, control, events in jobs(quick):
+        for name, expensive, control, events in [
+            *jobs(quick),
+            *growth_patterns.jobs(quick),
+            *growth_tables.jobs(quick),
+        ]:
             (folder / "events.evt").write_text(events)
             times = [(cpu_seconds(folder, expensive), cpu_seconds(folder, control)) for _ in range(rounds)]
             seconds, control_seconds = min(pair[0] for pair in times), min(pair[1] for pair in times)

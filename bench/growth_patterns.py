@@ -8,6 +8,7 @@ RULES = {
     "absence of a drop": "T as h .not(T where dev == h.dev and v < h.v - 20)",
     "absence of a change": "T as h .not(T where state != h.state).partition_by(dev)",
     "absence after two steps": "T as h -> T where n > h.n + 2 -> not T where v < 50 .partition_by(dev)",
+    "sequence with a rare rise": "T as h -> T where v > h.v + 20 and n < h.n + 30 .partition_by(dev)",
     "sequence with a rare end": "T as h -> T where v > 150 and n < h.n + 30 .partition_by(dev)",
 }
 

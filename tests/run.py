@@ -220,6 +220,7 @@ def suite_jobs(suite, build):
                     ("random programs", "random_programs.py"),
                     ("quoted numbers", "quoted_numbers.py"),
                     ("random alarms", "random_alarms.py"),
+                    ("random sequences", "random_sequences.py"),
                     ("random counts", "random_counts.py"),
                     ("random rows", "random_rows.py"),
                     ("random expiry", "random_expiry.py"),
