@@ -76,8 +76,27 @@ def generate_events(rng):
         yield SimpleNamespace(at=at, i=i, k=int(rng.random() < 0.1), v=v, n=n - back, s=s, on=on)
 
 
+def check_threshold(perun, rng):
+    """Bursts make the number of partial matches cross the 64 from which the index is used, while some advance."""
+    rule = 'T where s == "a" as a -> T where s == "b" and v > a.v as b -> T where s == "c" as c'
+    rule += " .within(10s).partition_by().emit(a: a.i, b: b.i)"
+    messages, runs, matches = [], [], []
+    for at in range(200):
+        kinds = "b" + "a" * rng.choice([2, 4, 8, 10]) + "c" * (rng.random() < 0.3)
+        for s in kinds:
+            e = SimpleNamespace(at=at, i=len(messages), s=s, v=rng.randrange(20 if s == "b" else 100))
+            messages.append((at, "t", vars(e)))
+            runs = [run for run in runs if at <= run[0].at + 10]
+            matches += [(run[0].i, run[1].i) for run in runs if s == "c" and len(run) == 2]
+            runs = [run for run in runs if s != "c" or len(run) == 1] + [[e]] * (s == "a")
+            runs = [[*run, e] if s == "b" and len(run) == 1 and e.v > run[0].v else run for run in runs]
+    outputs = simulate(perun, f"{SOURCE}stream S = {rule}\n", messages, [])
+    return rule, matches, [(output["a"], output["b"]) for output in outputs.get("S", [])]
+
+
 def check(perun, seed):
     rng = random.Random(seed)
+    yield check_threshold(perun, random.Random(seed))
     rules, events = [generate_rule(rng) for _ in range(RULES)], list(generate_events(rng))
     program = SOURCE + "".join(f"stream S{i} = {source(rule)}\n" for i, rule in enumerate(rules))
     messages = [(e.at, "t", vars(e)) for e in events]
