@@ -29,8 +29,7 @@ struct timekeeping {
     uint64_t pauses;
     uint64_t quiet_ms; /* The loop time at which a source last answered a ping without sending an input first. */
     uint64_t next_pause_log_ms;
-    /* The current record changes only a member that was edited, and that member ends its own batch. */
-    bool is_repeating;
+    bool is_repeating; /* The current record is repeated for a member that was edited. */
 };
 
 /* Call when the runner opens or its state is replaced. The time since the state was written counts as downtime. */
