@@ -36,6 +36,7 @@ def jobs(quick: bool) -> list[tuple[str, str, str, str]]:
         ("early_distinct_top", "event", "1d, early: 1m", "1d, sliding: 1m", "d: count_distinct(v), t: top(5, v)", day),
         ("ema_sliding", "event", "1d, sliding: 10s", "1m, sliding: 10s", "e: ema(v, 12)", day),
         ("ema_trailing", "arrival", "last: 1d", "last: 5m", "e: ema(v, 12)", day),
+        ("ema_absent_field", "arrival", "last: 1d", "last: 5m", "e: ema(w, 12)", day),
         ("top_sliding", "event", "1d, sliding: 10s", "1m, sliding: 10s", "t: top(10, v)", day),
         ("top_trailing", "arrival", "last: 1d", "last: 5m", "t: top(10, v)", day),
     ]

@@ -11,8 +11,9 @@
 #include "common/engine/value/operand.h"
 
 enum { SAMPLES, CHECKPOINTS }; /* Indexes into holistic.values. holistic.words[SAMPLES] counts the expired samples. */
-#define CHECKPOINT_SAMPLES \
-    32u /* A checkpoint follows each run of this many samples. It is zero until it is computed. */
+/* A checkpoint follows each run of this many samples. It is zero until it is computed, so `has_value` is -1 in a
+ * checkpoint that has no value. */
+#define CHECKPOINT_SAMPLES 32u
 
 double ema_sample(struct value v)
 {
@@ -81,9 +82,9 @@ void ema_keep_newest(struct pool *pool, struct holistic total, uint64_t count)
 struct value ema_sliding_result(struct holistic total, double n)
 {
     const double *samples = retained_buffer(&total.values[SAMPLES]);
-    struct ema *checkpoints = retained_buffer(&total.values[CHECKPOINTS]), ema = {0};
+    struct ema *checkpoints = retained_buffer(&total.values[CHECKPOINTS]), ema = {.has_value = -1};
     uint64_t count = samples_count(total), computed = count / CHECKPOINT_SAMPLES;
-    while (computed > 0 && checkpoints[computed - 1].has_value <= 0) computed--;
+    while (computed > 0 && fpclassify(checkpoints[computed - 1].has_value) == FP_ZERO) computed--;
     for (uint64_t at = total.words[SAMPLES]; at < count;) {
         uint64_t index = at / CHECKPOINT_SAMPLES;
         ema_add(&ema, n, samples[at++]);

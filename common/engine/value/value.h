@@ -41,7 +41,7 @@ struct value_key_index { /* A hash table of the keys of a parsed object. */
 
 struct value_source {
     struct text text;
-    uint32_t parsed_generation; /* work.generation + 1 at the time of parsing, or 0 if not yet parsed. */
+    uint64_t parsed_generation; /* work.generation + 1 at the time of parsing, or 0 if not yet parsed. */
     uint32_t count;
     const void *parsed; /* Array of struct value or struct value_member. */
     struct value_key_index keys; /* Valid as long as `parsed`. */

@@ -55,7 +55,7 @@ struct work {
     uint32_t stream; /* The current stream, or WORK_NO_STREAM. */
     uint32_t refills; /* Number of budget refills during this input. */
     uint64_t refill_steps; /* The steps that a refill grants beyond WORK_STEPS_PER_REFILL, for loops over tables. */
-    uint32_t generation; /* Incremented on each rewind, which invalidates parse results cached in the arena. */
+    uint64_t generation; /* Incremented on each rewind and reset, which invalidate results cached in the arena. */
     uint64_t input_number; /* Sequence number of the current input. */
     struct work_budget *budgets; /* One entry per stream. Owned by this struct. */
     uint64_t bytes_used; /* Bytes allocated from the arena. */

@@ -143,8 +143,8 @@ static struct value (*const builtins[BUILTIN_COUNT])(struct vm *vm, const struct
 static bool is_same_call(const struct work *work, const struct vm_decoded *call, enum builtin builtin,
                          const struct value *args, uint32_t count)
 {
-    bool is_same = call->builtin == builtin && call->generation == work->generation &&
-                   call->input_number == work->input_number && !value_is_null(call->result);
+    bool is_same =
+        call->builtin == builtin && call->generation == work->generation && call->input_number == work->input_number;
     for (uint32_t i = 0; is_same && i < count; i++)
         is_same = args[i].kind == VALUE_STRING && text_equal(value_text(args[i]), value_text(call->args[i]));
     return is_same;
