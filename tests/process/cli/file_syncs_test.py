@@ -112,16 +112,37 @@ def test_unsynced_rows_are_not_repeated_unless_the_power_fails(site):
         write(site.folder, {"a.vpl": ROWS.replace("n >= 0", "n > 0")})
         run.wait_line("pipeline a: updated")
         site.write_rows(4)
-        assert site.numbers() == [1, 7, 7, 7, 2, 2, 3, 4]
+        site.await_record()
+        since = len(run.lines)
+        os.kill(run.worker_pid, signal.SIGKILL)  # The unsynced rows are now from three series.
+        run.wait_line("restarting it", since=since)
+        site.write_rows(8)
+        assert site.numbers() == [1, 7, 7, 7, 2, 2, 3, 4, 8]
         site.await_record()
         site.cut_power(run)
     (site.disk.results / "rows").write_text("1\n7\n0")  # The last line was cut off.
     with site.run() as run:
         site.write_rows(5)
-        assert site.numbers() == [1, 7, 0, 7, 7, 2, 2, 3, 4, 5]
+        assert site.numbers() == [1, 7, 0, 7, 7, 2, 2, 3, 4, 8, 5]
         site.write_rows(6)
         assert run.terminate() == 0
     assert site.disk.synced_files()["rows"].endswith(b"5\n6\n")
+
+
+def test_rows_of_a_crashed_worker_are_synced_after_their_file_was_renamed(site):
+    with site.run(a=ROWS) as run:
+        site.write_rows(1)
+        site.await_sync()
+        site.disk.hang.touch()
+        site.write_rows(2, 3)
+        site.await_record()
+        (site.disk.results / "rows").rename(site.disk.results / "old")
+        os.kill(run.worker_pid, signal.SIGKILL)
+        run.wait_line("restarting it")
+        site.disk.hang.unlink()
+        site.write_rows(4)
+        site.await_sync()
+        assert site.numbers() == [4] and site.disk.synced_files()["old"] == b"1\n2\n3\n"
 
 
 def test_a_hung_disk_does_not_prevent_a_stop(site):

@@ -155,27 +155,36 @@ static uint64_t mark_owner(const struct connection_options *options)
 {
     return text_hash(options->workdir->boot_hash, text_of(options->session_id));
 }
-/* Writes sink->mark to its slot, or reads it from there. A missing or outdated mark can only repeat rows. */
-static void transfer_mark(struct sink *sink, bool is_write)
+/* Returns -1 if the sink has no marks. A missing or outdated mark can only repeat rows. */
+static int open_marks(const struct connection_options *options, int flags)
 {
-    const struct connection_options *options = &sink->queue.base.options;
     const struct workdir *workdir = options->workdir;
-    if (!options->has_feed || workdir == NULL || workdir->state_dir == NULL || workdir->boot_hash == 0) return;
+    if (!options->has_feed || workdir == NULL || workdir->state_dir == NULL || workdir->boot_hash == 0) return -1;
     OWNED(text_builder) path = {0};
     text_append_format(&path, "%s/written-rows", workdir->state_dir);
-    int fd = open(text_builder_cstr(&path), (is_write ? O_WRONLY | O_CREAT : O_RDONLY) | O_CLOEXEC, 0600);
-    if (fd < 0) return;
-    size_t size = sizeof sink->mark;
-    off_t at = (off_t)(text_hash(BYTES_HASH_SEED, text_of(options->session_id)) % MARK_SLOTS * size);
-    (void)!(is_write ? pwrite(fd, &sink->mark, size, at) : pread(fd, &sink->mark, size, at));
-    (void)close(fd);
-    if (sink->mark.owner != mark_owner(options)) sink->mark = (struct written_mark){0};
+    return open(text_builder_cstr(&path), flags | O_CLOEXEC, 0600);
+}
+/* Writes sink->mark to the slot of its series, or reads it from there. Each start and edit begins a series, while rows
+ * of earlier ones can still be queued. */
+static void transfer_mark(struct sink *sink, uint64_t series, bool is_write)
+{
+    const struct connection_options *options = &sink->queue.base.options;
+    int fd = open_marks(options, is_write ? O_WRONLY | O_CREAT : O_RDONLY);
+    if (fd >= 0) {
+        size_t size = sizeof sink->mark;
+        off_t at = (off_t)(text_hash(series, text_of(options->session_id)) % MARK_SLOTS * size);
+        (void)!(is_write ? pwrite(fd, &sink->mark, size, at) : pread(fd, &sink->mark, size, at));
+        (void)close(fd);
+    }
+    if (sink->mark.id.series != series || sink->mark.owner != mark_owner(options))
+        sink->mark = (struct written_mark){.id.series = series};
 }
 /* A discard passes numbers on to later outputs, and a renamed connector adds outputs with earlier identities. */
-static bool is_written(const struct sink *sink, const struct outbox_item *item)
+static bool is_written(struct sink *sink, const struct outbox_item *item)
 {
-    return item->output_id.count > 0 && item->output_id.series == sink->mark.id.series &&
-           item->output_id.count <= sink->mark.id.count && item->number <= sink->mark.number;
+    if (item->output_id.count == 0) return false;
+    if (item->output_id.series != sink->mark.id.series) transfer_mark(sink, item->output_id.series, false);
+    return item->output_id.count <= sink->mark.id.count && item->number <= sink->mark.number;
 }
 
 /* ---- Syncing ---- */
@@ -201,7 +210,8 @@ static void on_round_done(void *self, int error)
     sync_round_drop(sink->next_round);
     sink->next_round = NULL;
     sink->mark = (struct written_mark){0};
-    transfer_mark(sink, true);
+    int marks = open_marks(&sink->queue.base.options, O_WRONLY | O_TRUNC);
+    if (marks >= 0) (void)close(marks);
     memset(sink->known_files, 0, sizeof sink->known_files);
     text_builder_clear(&sink->error);
     text_append_format(&sink->error, "file %s: cannot sync: %s", sink->path, strerror(error));
@@ -237,7 +247,7 @@ static void start_round_if_due(struct sink *sink)
 }
 
 /* ---- Files ---- */
-struct run { /* Consecutive outputs with the same path and format. */
+struct run { /* Consecutive outputs with the same path, format and series. */
     struct outbox_item items[RUN_OUTPUTS_MAX];
     const char *refusals[RUN_OUTPUTS_MAX];
     uint32_t count;
@@ -251,7 +261,8 @@ static void take_run(struct sink *sink, struct run *run)
     for (run->count = 0; run->count < count_max && outbox_peek(outbox, &run->items[run->count]); run->count++) {
         const struct outbox_item *item = &run->items[run->count];
         if (run->count == 0) run->is_written = is_written(sink, item);
-        if (is_written(sink, item) != run->is_written) break;
+        if (item->output_id.series != run->items[0].output_id.series || is_written(sink, item) != run->is_written)
+            break;
         if (strcmp(item->topic, run->items[0].topic) != 0 || item->traits.is_row != run->items[0].traits.is_row) break;
         run->refusals[run->count] = NULL;
         outbox_sent(outbox);
@@ -309,10 +320,12 @@ static void write_run(struct sink *sink, struct run *run)
     }
     bool needs_sync = rc == 0 && run->count > 0 && !workdir->skips_syncs;
     if (needs_sync) add_to_round(sink, path, &file);
+    /* The predecessor's file may have been renamed since. */
+    if (needs_sync && run->is_written) sink->next_round->has_more_files = true;
     if (needs_sync && !run->is_written) {
         const struct outbox_item *last = &run->items[run->count - 1];
         sink->mark = (struct written_mark){last->output_id, last->number, mark_owner(&sink->queue.base.options)};
-        transfer_mark(sink, true);
+        transfer_mark(sink, last->output_id.series, true);
     }
     for (uint32_t i = 0; i < run->count; i++) {
         const char *refusal = rc != 0 ? text_builder_cstr(&why) : run->refusals[i];
@@ -422,7 +435,6 @@ static int file_open(struct connection **out, const struct connection_options *o
         return ERR_INVALID;
     }
     *out = sink_new(options, path);
-    transfer_mark(sink_of(*out), false);
     return 0;
 }
 static void sink_connect(struct connection *connection)

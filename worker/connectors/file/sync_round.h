@@ -12,10 +12,11 @@ struct sync_round { /* The caller allocates it zeroed, and sets the first three 
     void *self;
     struct bytes_buffer positions; /* The outbox positions of the rows, as uint64_t. */
     uint32_t files_count;
+    bool has_more_files; /* The round syncs whole file systems. The caller may set this. */
 
     /* Private. */
     struct workdir_file *files;
-    bool has_new_file, has_more_files;
+    bool has_new_file;
     struct data_thread *thread; /* NULL until the start. */
     struct thread_task task;
     int error;
