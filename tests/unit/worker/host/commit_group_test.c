@@ -60,6 +60,14 @@ TEST(many_rows_end_a_group_before_they_stop_the_inputs)
     CHECK(!commit_group_is_due(&group, true));
 }
 
+TEST(a_row_ends_the_group_of_a_source_with_a_narrow_window)
+{
+    struct commit_group group = {.has_narrow_source = true};
+    CHECK(!commit_group_is_due(&group, true));
+    group.outputs++;
+    CHECK(commit_group_is_due(&group, true));
+}
+
 TEST(only_inputs_with_acknowledgements_hasten_a_sync)
 {
     struct commit_group group = {0};
