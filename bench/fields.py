@@ -29,7 +29,6 @@ class Workload:
     rule: str = ".emit(%s)"
     item: str = "%s"
     path: str = "values.%s"
-    ratio_max: float = RATIO_MAX
     wrap: Callable[[Tags], dict[str, Any]] = lambda tags: {"id": 1, "values": tags}
 
 
@@ -47,7 +46,7 @@ WORKLOADS = {
     "object_per_tag": Workload(
         path="tags.%s.value", wrap=lambda tags: {"tags": {name: {"value": value} for name, value in tags.items()}}
     ),
-    "quoted": Workload(path='values["%s"]', ratio_max=3),  # An index expression decodes the whole object.
+    "quoted": Workload(path='values["%s"]'),  # An index expression decodes the whole object.
     "envelope": Workload(path="data.%s", wrap=lambda tags: {"data": tags}),
     "envelope_10": Workload(tags=10, path="data.%s", wrap=lambda tags: {"data": tags}),
 }
@@ -102,6 +101,6 @@ def run(quick: bool) -> list[dict[str, Any]]:
             assert found == expected and b'"tag0"' in found, f"{name}: the results differ"
         rows += [
             row(f"{name}.ns_per_tag", nested / (count * REPEATS) * 1e9, "ns", rounds),
-            row(f"{name}.ratio", nested / flat, "x", rounds, workload.ratio_max),
+            row(f"{name}.ratio", nested / flat, "x", rounds, RATIO_MAX),
         ]
     return rows

@@ -74,8 +74,7 @@ def backlog_rows(cluster: Cluster, round_trips: int) -> list[dict[str, object]]:
         measured = drain_rate(cluster, backlog, BACKLOG_DELAY_S, batch=batch, parallel=BACKLOG_PARALLEL)
         name, share = f"backlog.devices_{devices}.batch_{batch}", measured * BACKLOG_DELAY_S / possible
         rows.append({"name": name, "value": measured, "unit": "outputs/s", "n": 1})
-        gate = 0.9 if batch <= 100 else 0.8  # Writing and reading a large body prolongs the round trip.
-        rows.append({"name": f"{name}.to_limit", "value": share, "unit": "", "n": 1, "gate_minimum": gate})
+        rows.append({"name": f"{name}.to_limit", "value": share, "unit": "", "n": 1, "gate_minimum": 0.9})
     return rows
 
 
