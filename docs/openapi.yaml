@@ -44,7 +44,7 @@ tags:
     description: Read and remove active alarms. They do not affect the health of a pipeline.
   connectors:
     title: Connectors
-    description: Manage and test [connectors](../connectors.md).
+    description: Manage and test [connectors](../connectors/README.md).
   workers:
     title: Workers and placement
     description: Manage workers, and move pipelines between them.
@@ -836,7 +836,7 @@ coordinator:
     tag: connectors
     description: |-
       [Checks](../groups.md#checking-edits) the new settings and starts a [rolling update](../groups.md#rolling-updates)
-      of the pipelines that use the connector. Send `***` to [keep a secret](../connectors.md#updating-masked-secrets).
+      of the pipelines that use the connector. Send `***` to [keep a secret](../connectors/README.md#updating-masked-secrets).
 
       While pipelines share a feed on a connector, its type, `topic`, `qos` and `client` cannot change. Create another
       connector, and change their programs in one update.
@@ -1657,7 +1657,7 @@ schemas:
       events_late: The inputs that were late for at least one operator.
       operators: The first 1,000 operators that can filter or buffer events, or count mistyped values.
       client_ids: >-
-        The [MQTT client ids](../mqtt.md#client-ids-and-sessions) of the instance and its shared feed, also while they
+        The [MQTT client ids](../connectors/mqtt.md#client-ids-and-sessions) of the instance and its shared feed, also while they
         are disconnected.
   Operator:
     properties:
@@ -1944,7 +1944,7 @@ schemas:
       description: string
     optional: [description]
     describe:
-      params: Secrets are [masked](../connectors.md#masking).
+      params: Secrets are [masked](../connectors/README.md#masking).
   ListedConnector:
     extends: Connector
     properties:
@@ -1975,7 +1975,7 @@ schemas:
     optional: [params, description]
     describe:
       params: >-
-        The [parameters](../connectors.md) of the type. Values are stored as strings, and unknown names are rejected.
+        The [parameters](../connectors/README.md) of the type. Values are stored as strings, and unknown names are rejected.
   ConnectorSpecUpdate:
     description: The name is taken from the path.
     extends: ConnectorSpec
@@ -2261,7 +2261,7 @@ schemas:
       timestamp: Time
     describe:
       lagging_pipelines: >-
-        The shards with [consumer lag](../logs.md#consumer-lag). While there are any, the target is one more worker, up
+        The shards with [consumer lag](../connectors/logs.md#consumer-lag). While there are any, the target is one more worker, up
         to one per pipeline and `max_workers`.
 
   # Worker API

@@ -9,6 +9,7 @@ import re
 import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
+GUIDES = ["docs/getting-started/language.md", "docs/how-to/*.md", "docs/reference/connectors/*.md"]
 MARKER = re.compile(r"(?<=`examples/)([\w-]+(?:/[\w-]+\.vpl)?)(?=`[.)])")
 FILES = {"vpl": "rule.vpl", "csv": "*.csv", "yaml": "connector.yaml", "events": "rule.evt", "output": "rule.out"}
 
@@ -37,7 +38,7 @@ def with_files(text, name):
 
 def documents():
     """Yields the name and text of each guide."""
-    for page in [ROOT / "docs/getting-started/language.md", *sorted(ROOT.glob("docs/how-to/*.md"))]:
+    for page in sorted(page for pattern in GUIDES for page in ROOT.glob(pattern)):
         head, *rest = MARKER.split(page.read_text())
         names, sections = rest[::2], rest[1::2]
         if page.read_text().count("```events\n") > len(names):

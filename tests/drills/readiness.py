@@ -1,7 +1,7 @@
-"""Generates docs/operations/readiness.md from drill reports.
+"""Generates docs/reference/readiness.md from drill reports.
 
 The page also stores the earlier results, so an update replaces only the rows of the drills that were run. This file
-contains no results. Explanations of results belong in docs/operations/readiness-notes.md."""
+contains no results. Explanations of results belong in docs/reference/readiness-notes.md."""
 import json
 import re
 import subprocess
@@ -10,7 +10,7 @@ import textwrap
 from tests.drills.drill import CORRECTNESS, LIMIT, LOAD_DURATION
 from tests.harness.process import ROOT
 
-PAGE, RUNBOOKS = ROOT / "docs/operations/readiness.md", ROOT / "docs/operations/runbooks.md"
+PAGE, RUNBOOKS = ROOT / "docs/reference/readiness.md", ROOT / "docs/operations/runbooks.md"
 # The drills that cause the failure of each alert. The other alerts have no drill.
 EVIDENCE = {
     "PerunNoLeader": "D-C06 D-C01 D-N02",
@@ -243,7 +243,7 @@ def failures(rows):
     """Return the table of the alerts that have drills, and the list of the other alerts."""
     table, others = FAILURES, []
     for alert, what in re.findall(r"^### (Perun\w+)\n\n(.+?)(?: \(`\w+`\))?\.\s", RUNBOOKS.read_text("utf-8"), re.M):
-        runbook, ids = f"runbooks.md#{alert.lower()}", EVIDENCE.get(alert, "").split()
+        runbook, ids = f"../operations/runbooks.md#{alert.lower()}", EVIDENCE.get(alert, "").split()
         if ids:
             drills = ", ".join(f"`{i}`" + (" (expected loss)" if i in EXPECTED_LOSSES else "") for i in ids)
             table += f"| [{what}]({runbook}) | {drills} | {rating(ids, rows)} |\n"

@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Runs each pair of docs/how-to/from-sql.md in SQLite and in `perun simulate`.
+"""Runs each pair of docs/reference/from-sql.md in SQLite and in `perun simulate`.
 
     tests/lang/from_sql.py path/to/perun
 
@@ -16,7 +16,7 @@ import subprocess
 import sys
 import tempfile
 
-PAGE = pathlib.Path(__file__).resolve().parents[2] / "docs/how-to/from-sql.md"
+PAGE = pathlib.Path(__file__).resolve().parents[2] / "docs/reference/from-sql.md"
 TABLE = r"((?:\|[^\n]*\n)+)"
 SAMPLE = re.compile(r"^`(\w+)` [^\n]*:\n\n" + TABLE, re.M)
 PAIR = re.compile(r"^```sql\n([^`]*)```\n\n```vpl\n([^`]*)```\n\n" + TABLE, re.M)

@@ -356,8 +356,11 @@ def check_golden(perun, programs, mode):
 
 BLOCKS = re.compile(r"^```(vpl|events|output|values)\n(.*?)^```$", re.M | re.S)
 LINE_LENGTH_MAX = 120  # Maximum line length in the documentation, except for tables.
-GUIDES = [ROOT / "docs/getting-started/language.md", *sorted(ROOT.glob("docs/how-to/*.md"))]
-GUIDES.remove(ROOT / "docs/how-to/from-sql.md")  # from_sql.py runs the examples of this page.
+GUIDES = [
+    ROOT / "docs/getting-started/language.md",
+    *sorted(ROOT.glob("docs/how-to/*.md")),
+    *sorted(ROOT.glob("docs/reference/connectors/*.md")),
+]
 # Maps each page to a pattern for the warnings that its examples may produce.
 DOCUMENTS = {
     **{page.relative_to(ROOT): "W033" for page in GUIDES},

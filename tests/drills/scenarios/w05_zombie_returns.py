@@ -44,7 +44,7 @@ def run(drill):
     with FilterRig(drill) as rig:
         for number in rig.repeat():
             takeovers += inject_fault(drill, rig, longest if number == 2 else None)
-        # The freeze creates a backlog. See "Duplicates after a crash" in docs/reference/mqtt.md.
+        # The freeze creates a backlog. See "Duplicates after a crash" in docs/reference/connectors/mqtt.md.
         result = rig.settle(duplicates_max=WINDOW + INFLIGHT)
     assert result["received"] > 0
     drill.confirm_fault("takeover", takeovers > 0)

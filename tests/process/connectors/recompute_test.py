@@ -467,7 +467,7 @@ def test_shards_whose_clocks_differ_are_delivered_one_at_a_time(site):
 
 def test_guide_reprocesses_dead_letters(site):
     rule = 'stream Out = R.from(plant, topic: "dirty/+", time: ts).emit(n, id: topic(1)).to(db, table: "dirty", upsert: "n")'
-    reference = (ROOT / "docs/reference/postgresql.md").read_text()
+    reference = (ROOT / "docs/reference/connectors/postgresql.md").read_text()
     site.db.sql(re.search(r"CREATE TABLE dead_letters.*?;", reference, re.S)[0])
     site.db.sql("CREATE TABLE dirty (n int PRIMARY KEY, id text)")
     letters = {"connector": "db", "topic": "dead_letters"}

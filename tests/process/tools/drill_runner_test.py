@@ -133,7 +133,7 @@ def test_a_permitted_loss_is_shown(publication):
 
 
 def test_the_notes_explain_each_expected_loss():
-    explained = readiness.rows_of((ROOT / "docs/operations/readiness-notes.md").read_text())
+    explained = readiness.rows_of((ROOT / "docs/reference/readiness-notes.md").read_text())
     marked = {i for i, row in readiness.rows_of(readiness.PAGE.read_text()).items() if "expected loss" in row}
     assert set(explained) == marked == readiness.EXPECTED_LOSSES
 

@@ -1,4 +1,4 @@
-/* Converts the outputs of alarms to the alerts of Alertmanager's API v2 (docs/reference/alertmanager.md). No I/O. */
+/* Converts the outputs of alarms to the alerts of Alertmanager's API v2 (docs/reference/connectors/alertmanager.md). No I/O. */
 #pragma once
 
 #include "common/json/value.h"
