@@ -133,9 +133,8 @@ def test_a_busy_sink_gets_resends_in_order_with_the_transitions(single):
 
 
 def test_the_guide_inhibits_and_silences(single, tmp_path):
-    config, guide = (
-        (ROOT / p).read_text() for p in ("docker/monitoring/alertmanager.yml", "docs/how-to/alertmanager.md")
-    )
+    config = (ROOT / "docker/monitoring/alertmanager.yml").read_text()
+    guide = (ROOT / "docs/reference/connectors/alertmanager.md").read_text()
     assert [block in config for block in re.findall(r"```yaml\n(.*?)```", guide, re.S)] == [False, True, True]
     with Alertmanager(tmp_path, config=config) as server:
         single.add_mqtt_connector("plant")

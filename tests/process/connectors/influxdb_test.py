@@ -42,9 +42,9 @@ def shared(chat):
 def scene(shared, influx):
     """Has the connectors of both examples, which their guides must show."""
     with SinkScene(shared) as opened:
-        for example, guide in (("influxdb", "influxdb"), ("chat-alert", "webhook")):
+        for example, guide in (("influxdb", "influxdb"), ("chat-alert", "http")):
             text = (ROOT / "examples" / example / "connector.yaml").read_text()
-            assert text in (ROOT / f"docs/how-to/{guide}.md").read_text()
+            assert text in (ROOT / f"docs/reference/connectors/{guide}.md").read_text()
             (spec,) = yaml.safe_load(text.replace(":8086", f":{influx.port}"))["connectors"]
             opened.put_connector(spec["name"], spec["connector_type"], spec["params"])
         yield opened

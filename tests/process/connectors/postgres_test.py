@@ -982,7 +982,7 @@ def test_inputs_wait_until_the_query_first_succeeds(scene, db):
 
 
 def test_grafana_guide_stores_rows_that_its_dashboard_can_read(scene, db, tmp_path):
-    guide = (ROOT / "docs/how-to/postgresql-grafana.md").read_text()
+    guide = (ROOT / "docs/reference/connectors/postgresql.md").read_text()
     schema, connectors = ((ROOT / "docker/postgres" / name).read_text() for name in ("schema.sql", "connectors.yaml"))
     dashboard = json.loads((ROOT / "docker/monitoring/grafana/dashboards/ovens.json").read_text())
     query = dashboard["panels"][0]["targets"][0]["rawSql"]
