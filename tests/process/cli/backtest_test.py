@@ -28,7 +28,8 @@ def outputs(result, *fields):
 
 
 def test_the_guide_shows_the_real_output(tmp_path):
-    rows, rule, session = BLOCK.findall((ROOT / "docs/how-to/backtest.md").read_text())[:3]
+    section = (ROOT / "docs/how-to/test-rules.md").read_text().split("## Run a rule on a CSV file")[1]
+    rows, rule, session = BLOCK.findall(section)[:3]
     (tmp_path / "meters.csv").write_text(rows)
     (tmp_path / "peak.vpl").write_text(rule)
     command, expected = session.split("\n", 1)

@@ -81,7 +81,8 @@ def test_documented_commands_produce_the_documented_output(single, tmp_path):
     """Runs the commands in order in one directory, as a reader would. Only the broker port is changed."""
     docs = ROOT / "docs"
     pages = ["getting-started/language.md", "how-to/test-rules.md", "how-to/deploy-rules.md"]
-    guide = "".join((docs / page).read_text() for page in pages)
+    # backtest_test.py and recompute_test.py run the sections from this heading to the end of their page.
+    guide = "".join((docs / page).read_text().split("## Run a rule on a CSV file")[0] for page in pages)
     blocks = re.findall(r"^```(\w+)\n(.*?)^```$", guide, re.M | re.S)
     first = {kind: text for kind, text in reversed(blocks)}
     (tmp_path / "rule.vpl").write_text(first["vpl"])

@@ -20,7 +20,7 @@ from tests.harness.postgres import PASSWORD, Postgres
 from tests.harness.process import ROOT, wait_until
 from tests.harness.site import Site
 
-GUIDE = (ROOT / "docs/how-to/recompute.md").read_text()
+GUIDE = (ROOT / "docs/how-to/test-rules.md").read_text()
 CORRECT, REPLACE, REPUBLISH = re.findall(r"^```sh\n(.*?)^```$", GUIDE, re.M | re.S)
 AHEAD_MS = 200
 BACKLOG_REFUSAL = "backlog would overwrite the corrected rows"
