@@ -320,7 +320,7 @@ def counted_traffic(project, note):
 
 
 def guide_blocks(page, heading):
-    section = (ROOT / "docs/operations" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    section = (ROOT / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
     return re.findall(r"^ *```sh\n(.*?)^ *```$", section, re.M | re.S)
 
 
@@ -356,8 +356,8 @@ class GuideProject(Project):
 
 def check_upgrades(parent, note, is_site):
     """Follow the guides under traffic, first to a new version and then past a refused directory."""
-    cluster_variables, site_variables, save = guide_blocks("backup.md", "Back up with Compose")
-    _, upgrade_cluster, upgrade_site = guide_blocks("upgrade.md", "Upgrade with Compose")
+    cluster_variables, site_variables, save = guide_blocks("docker/README.md", "Back up with Compose")
+    _, upgrade_cluster, upgrade_site = guide_blocks("docs/operations/upgrade.md", "Upgrade with Compose")
     parent.clear()
     project = GuideProject(parent, site_variables if is_site else cluster_variables)
     if is_site:
@@ -379,7 +379,7 @@ def check_upgrades(parent, note, is_site):
         advice = "written by an older version"
         wait_until(lambda: advice in project.shell("docker compose logs $first"), 60, "the refusal", every=0.5)
         image = project.build()
-        for step in guide_blocks("backup.md", "Restore with Compose"):
+        for step in guide_blocks("docker/README.md", "Restore with Compose"):
             project.shell(step)
         assert project.images() == dict.fromkeys(services, image)
     coordinators, members = 1 if is_site else 3, "docker compose exec -T $first perun get members"

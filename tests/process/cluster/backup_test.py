@@ -278,7 +278,7 @@ def test_the_path_of_a_webhook_url_is_a_secret():
 
 
 def test_documented_backup_commands_work(tmp_path):
-    text = (ROOT / "docs/operations/backup.md").read_text(encoding="utf-8").split("## Back up with Compose")[0]
+    text = (ROOT / "docs/operations/backup.md").read_text(encoding="utf-8")
     commands = "".join(re.findall(r"^```\n(.*?)^```$", text, re.M | re.S)).splitlines()
     (tmp_path / "passphrase").write_text(PASSPHRASE + "\n")
     with Cluster(coordinators=1, workers=0, broker=False) as cluster:

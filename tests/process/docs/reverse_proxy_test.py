@@ -19,7 +19,8 @@ from tests.harness.preload import HungDisk
 from tests.harness.process import ROOT, Process, free_port, wait_until
 from tests.process.health.stalls_test import RARE_ELECTIONS, stall_a_follower
 
-GUIDE, SINGLE_SIGN_ON = re.findall(r"```nginx\n(.*?)```", (ROOT / "docs/operations/reverse-proxy.md").read_text(), re.S)
+PAGES = (ROOT / "docs/operations/reverse-proxy.md").read_text() + (ROOT / "docs/reference/proxies.md").read_text()
+GUIDE, SINGLE_SIGN_ON = re.findall(r"```nginx\n(.*?)```", PAGES, re.S)
 NAME = "perun.example.com"
 TEMP_PATHS = "".join(f"{kind}_temp_path temp;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
 RULE = 'stream Out = E.from(mq, topic: "in").emit(marker).to(mq, topic: "out")'
