@@ -11,6 +11,7 @@
 #   optional: [a, b]             All other properties are required. Requests and the contract test reject unknown
 #                                properties by default. The served document allows them in responses.
 #   enum: NAME                   The values of an enum in coordinator/control/state/state.def.
+#   without: [a, b]              Values of that enum that perun never produces.
 #   wire: NAME                   The fields of a message in common/wire/messages.c.
 #   LIMIT_X                      A constant in common/base/limits.h.
 #   {page: workers, of: Worker}  A paginated list.
@@ -43,7 +44,7 @@ tags:
     title: Alarms
     description: Read and remove active alarms. They do not affect the health of a pipeline.
   connectors:
-    title: Connectors
+    title: Connector endpoints
     description: Manage and test [connectors](../connectors/README.md).
   workers:
     title: Workers and placement
@@ -205,7 +206,7 @@ parameters:
       if it has caused an output at once. `counts` and `blind` are then empty.
   until:
     schema: string
-    description: The end of the period, as a time or an age such as 1h.
+    description: The end of the period, as a time or an age such as 1h. It is exclusive, and defaults to now.
   with_state:
     schema: boolean
     description: Start at the last snapshot before the period, and include it.
@@ -1905,7 +1906,7 @@ schemas:
     optional: [reason]
     describe:
       accepted: False if no stream consumes the event type or processing fails.
-  EventKind: {enum: history_kind}
+  EventKind: {enum: history_kind, without: [connector_rolled_back, member_promoted, scaling_recommended]}
   HistoryEvent:
     description: |-
       - `worker_lost` marks the start of a failover. `detail.silent_ms` is the time since the worker's last sign of
