@@ -44,7 +44,9 @@ PIPELINES = {
         "source": 'stream Factors = Row.from(mq, topic: "factors")\n'
         + rule("table", ".lookup(Factors, id: 1)", "[n, n * Factors.factor]")
     },
-    "alarm": {"source": rule("alarm", f".alarm(when: n >= {RAISED} and n < {CLEARED})", "[n, transition]")},
+    "alarm": {
+        "source": rule("alarm", f".partition_by().alarm(when: n >= {RAISED} and n < {CLEARED})", "[n, transition]")
+    },
     "stateless": {"source": rule("stateless", "", "[n]", qos=1)},
     "stateless_qos2": {"source": rule("stateless_qos2", ".unnest(items)", "[n, item]")},
     "keyed": {"source": rule("keyed", ".partition_by(k)" + TOTAL, "[n, total]"), "replicas": 2, "partition_key": "k"},
@@ -124,7 +126,7 @@ def add_second_rule(cluster):
 def deploy_plant(cluster):
     """The rules with topics of their own run unshared here, but in a shared feed on a site."""
     pipelines = {name: {"source": source} for name, source in plant.RULES.items()}
-    pipelines["csv"]["files"] = plant.FILES
+    pipelines["csv"]["files"] = pipelines["same_csv"]["files"] = plant.FILES
     cluster.deploy("plant", pipelines)
     cluster.wait_standbys("plant")
 
@@ -258,7 +260,7 @@ def write_site(release, name, is_killed):
         client = Client([broker])
         with GrownSite(folder) as site:
             site.port = SITE_PORT
-            machine = site.start_first(**plant.clock(folder))
+            machine = site.start_first(**plant.clock(folder), PERUN_RAFT_SNAPSHOT_ENTRIES="24")
             client.publish(site_inputs(BEFORE[:JOINED]))
             client.wait_for(site_outputs(BEFORE[:JOINED]))
             (folder / "site/second.vpl").write_text(totals("second")["second"])

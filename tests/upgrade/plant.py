@@ -21,11 +21,16 @@ PERIOD_S, FIRST_TICK, STEPPED_TICK, LAST_TICK = 30 * 86400, 660, 662, 665
 INPUT_CLOCK_STEP = 16
 
 FILES = {"rates.csv": "id;rate\nwhole;2\ncomma;2,5\n1.10;1.250\n"}
-RATES = {"whole": 2, "comma": 2.5, 1.1: 1.25}
+RATES = {"whole": 2, "comma": 2.5, "1.10": 1250}
 READINGS = 'R.from(mq, topic: "plant", qos: 2)'
 TICKS = f"stream Ticks = timer(30d).emit(tick: to_int(event_time()) / {PERIOD_S * 1000})\n"
 COUNT_TICKS = f".where(tick <= {LAST_TICK}).aggregate(tick: last(tick), n: count())"
 TOTAL = ".aggregate(n: last(n), total: sum(n))"
+COSTS = (
+    'table Rates = csv("rates.csv")\n',
+    READINGS + ".lookup(Rates, id).aggregate(n: last(n), cost: sum(Rates.rate))",
+    "[n, cost]",
+)
 RULES = {
     name: f'{head}stream S = {stream}.to(mq, topic: "out/{name}", qos: 2, payload: {payload})\n'
     for name, head, stream, payload in [
@@ -38,12 +43,18 @@ RULES = {
         ),
         ("or_alarm", "", READINGS + ".partition_by(k).alarm(when: a > 80 or b > 80)", "[n, transition]"),
         ("counter", "", READINGS + ".aggregate(n: last(n), used: increase(meter))", "[n, used]"),
+        ("csv", *COSTS),
+        ("same_csv", *COSTS),  # The group stores the file once.
         (
-            "csv",
-            'table Rates = csv("rates.csv")\n',
-            READINGS + ".lookup(Rates, id).where(Rates.rate < 9).aggregate(n: last(n), cost: sum(Rates.rate))",
-            "[n, cost]",
+            "relay",
+            f'stream Relay = {READINGS}.emit(n).to(mq, topic: "relayed", qos: 1)\n',
+            "Relay" + TOTAL,
+            "[n, total]",
         ),
+        # After a crash, `relay` repeats results. This rule recognizes them by the identities in its journal.
+        ("chained", "", 'Relay.from(mq, topic: "relayed", qos: 2)' + TOTAL, "[n, total]"),
+        # The stop interrupts this window. Its result must have the mark for a possible loss at QoS 0.
+        ("lossy", "", 'R.from(mq, topic: "lossy", qos: 0).window(30d).aggregate(n: count())', "{n: n}"),
         ("retained", "", 'State.from(mq, topic: "retained/+", qos: 2).partition_by(topic(1))' + TOTAL, "[n, total]"),
         ("waiting", "", READINGS + TOTAL, "[n, total]"),
     ]
@@ -78,23 +89,25 @@ def outputs(numbers, is_restarted=True):
         totals[name, key] += amount
         out[f"out/{name}"].append([n, totals[name, key]])
 
-    add("timer", STEPPED_TICK, 1)  # Only a rule without inputs fires the last tick that a step skips.
-    for tick in range(STEPPED_TICK + 1, LAST_TICK + 1) if is_restarted else ():
+    for tick in range(STEPPED_TICK, (LAST_TICK if is_restarted else STEPPED_TICK) + 1):  # The step fires one tick.
         add("timer", tick, 1)
         add("timer_with_input", tick, 1)
+    if is_restarted:
+        out["out/lossy"].append([["n", 1], ["_incomplete", True]])
     for topic, fields in [*STORED, *messages(numbers)]:
         n = fields["n"]
         if topic != "plant":
             add("retained", n, n, topic)
             continue
         is_high = fields["a"] > 80 or fields.get("b", 0) > 80
-        if "b" in fields and is_high != active[fields["k"]]:  # Without `b`, the condition is unknown.
+        if is_high != active[fields["k"]]:  # Only `a` has raised the alarm that lacks `b`, so `a` also clears it.
             active[fields["k"]] = is_high
             out["out/or_alarm"].append([n, "raised" if is_high else "cleared"])
-        # The spike counts as growth. The lower level after it is accepted at its third rise.
-        growth = n - (SPIKE + 1) if n >= SPIKE + 4 else 0
-        out["out/counter"].append([n, n if n < SPIKE else SPIKE_HEIGHT + growth])
-        add("csv", n, RATES[fields["id"]])
+        out["out/counter"].append([n, n - 1 if n == SPIKE else n])
+        for name in "csv", "same_csv":
+            add(name, n, RATES[fields["id"]])
+        for name in "relay", "chained":
+            add(name, n, n)
         if is_restarted or n < PAUSED:
             add("waiting", n, n)
     return out
@@ -143,7 +156,7 @@ def run_early(folder, client, deploy, pause):
     set_clock(folder / "clock", STEPPED_TICK * PERIOD_S + 3600)
     wait_until(lambda: have_stepped(folder), what="the clock step")
     pause()
-    client.publish(inputs(EARLY[PAUSED:]))
+    client.publish(encode([("lossy", {"n": 0})]) + inputs(EARLY[PAUSED:]))
     client.wait_for(outputs(EARLY, is_restarted=False))
 
 
@@ -174,10 +187,12 @@ def check_must_replay(folder, received):
 def extend(scenario, group, received):
     """Adds the remaining inputs and results to a scenario. `received` has the outputs from before the stop."""
     received = {topic: found for topic, found in received.items() if topic[4:] in RULES}
+    from_backup = without(outputs([*EARLY, *AFTER]), outputs(EARLY, is_restarted=False))
+    del from_backup["out/lossy"]  # The window ends in the gap of a restore.
     return scenario | {
         "queued": scenario["queued"] + inputs(QUEUED),
         "after": scenario["after"] + inputs(AFTER),
         "expected": scenario["expected"] | without(outputs(range(AFTER.stop)), received),
         "paused_rule": f"{group}/waiting",
-        "expected_from_backup": without(outputs([*EARLY, *AFTER]), outputs(EARLY, is_restarted=False)),
+        "expected_from_backup": from_backup,
     }

@@ -122,8 +122,8 @@ def without(outputs, received):
 
 
 def decode(payload):
-    """Replaces each long string by its checksum, which keeps cluster.json small."""
-    output = json.loads(payload)
+    """Replaces each long string by its checksum, which keeps cluster.json small. An object becomes a list of pairs."""
+    output = json.loads(payload, object_pairs_hook=lambda pairs: [*map(list, pairs)])
     return [zlib.crc32(item.encode()) if isinstance(item, str) and len(item) > 100 else item for item in output]
 
 
