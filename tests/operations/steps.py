@@ -644,11 +644,12 @@ def recover_from_discards(test, random, group, server, losers):
 @requires(can_count_discards)
 def full_buffer(test, random):
     """Overflows the smallest buffer during an outage. The results that never arrive must be counted exactly. A rule
-    that does not use the stopped server must lose none."""
+    whose sinks keep up must lose none. A real server can be slow enough to have the largest backlog of the feed."""
     pipeline, server = choose_sink_server(test, random, full_buffer, SINK_SERVERS)
     group, on_full = pipeline.group, random.choice(["discard", "discard", "block"])
     yield from deploy_settings(test, group, buffer="1MiB", on_full=on_full)
-    losers = [p for p in group.pipelines if server in p.servers and on_full == "discard" and group.source == "broker"]
+    behind = {server} if test.cluster.is_simulated else set(SINK_SERVERS)
+    losers = [p for p in group.pipelines if behind & p.servers and on_full == "discard" and group.source == "broker"]
     for loser in losers:
         loser.oracle.allow_discards()
     test.stop_server(server)
