@@ -689,7 +689,7 @@ coordinator:
     summary: Stream past inputs
     tag: inspection
     description: |-
-      Streams the part of the period that the [history](../../how-to/backtest.md#run-a-rule-on-a-pipelines-history) of
+      Streams the part of the period that the [history](../../how-to/test-rules.md#run-a-rule-on-a-pipelines-history) of
       one shard covers, in arrival order.
 
       Each record starts with these little-endian numbers: `time` in Unix milliseconds (8 bytes), `number` (8), the
@@ -716,7 +716,7 @@ coordinator:
     summary: Run a backtest
     tag: testing
     description: |-
-      [Compares](../../how-to/backtest.md#compare-an-edit-with-the-deployed-rule) a program with the deployed one on
+      [Compares](../../how-to/test-rules.md#compare-an-edit-with-the-deployed-rule) a program with the deployed one on
       past inputs. A coordinator runs one backtest at a time, for up to an hour or until the client disconnects. It may
       use three times the pipeline's state budget plus 512 MiB.
 
@@ -1532,8 +1532,8 @@ schemas:
         reading.
       history: >-
         The maximum age of the processed inputs on a worker's disk, or `off`. The default is `24h`, but `buffer`
-        [limits the history too](../../operations/sizing.md#disk-space-for-history), by default to about 84 minutes at
-        1,000 events/s. Setting a duration gives a direct pipeline a feed.
+        [limits the history too](../../operations/sizing.md#disk-space-for-history), by default to 1 GiB.
+        Setting a duration gives a direct pipeline a feed.
       feed: >-
         `none` keeps the pipeline [direct](../groups.md#direct-pipelines-and-feeds). Any other name selects a [shared
         feed](../groups.md#shared-feeds).
@@ -1906,7 +1906,7 @@ schemas:
     optional: [reason]
     describe:
       accepted: False if no stream consumes the event type or processing fails.
-  EventKind: {enum: history_kind, without: [connector_rolled_back, member_promoted, scaling_recommended]}
+  EventKind: {enum: history_kind, without: [connector_rolled_back]}
   HistoryEvent:
     description: |-
       - `worker_lost` marks the start of a failover. `detail.silent_ms` is the time since the worker's last sign of
@@ -2201,7 +2201,7 @@ schemas:
     optional: [state_rejected, backlogs]
     describe:
       rejected: Inputs that could not be decoded.
-      missing: Sequence numbers that [gap detection](../vpl/connectors.md#gap-detection) found missing.
+      missing: Sequence numbers that [gap detection](../vpl/sources.md#gap-detection) found missing.
       unaccounted: Inputs without a recorded outcome. It should always be 0.
       repeated: >-
         Inputs that were redelivered or had an old sequence number, and may have duplicated outputs. Redeliveries do

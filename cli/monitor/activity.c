@@ -116,7 +116,6 @@ static const struct sentence {
     {"connector_deleted", "Connector ", "was deleted"},
     {"leader_changed", "Coordinator ", "became the leader"},
     {"member_added", "Coordinator ", "joined the cluster"},
-    {"member_promoted", "Coordinator ", "became a voter"},
     {"member_removed", "Coordinator ", "was removed"},
     {"placement_waiting", "", "is waiting"},
     {"placement_failed", "", "failed"},

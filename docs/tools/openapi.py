@@ -134,7 +134,7 @@ def schema(shorthand):
         if key not in ("optional", "wire", "describe")
     }
     if isinstance(shorthand.get("enum"), str):
-        values = [value or None for value in ENUMS[shorthand["enum"]]]
+        values = [value or None for value in ENUMS[shorthand["enum"]] if value not in shorthand.get("without", ())]
         return {"type": ["string", "null"] if None in values else "string", "enum": values}
     if "const" in expanded:  # Client generators need a type, and some ignore `const`.
         value = expanded.pop("const")
