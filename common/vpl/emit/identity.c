@@ -283,6 +283,7 @@ static struct state_identity *identify_table(struct builder *b, const struct flo
     table->id = op->table.id;
     table->stream = copy_text(b, op->step.source.text);
     table->is_loaded_table = op->table.kind == PROGRAM_TABLE_LOADED;
+    table->has_message_rows = table->is_loaded_table && !op->table.has_query;
     if (table->is_loaded_table) table->inputs_id = op->table.lineage;
     table->holds_times = false;
     table->is_rebuilt = op->table.kind != PROGRAM_TABLE_DERIVED;

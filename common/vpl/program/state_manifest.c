@@ -188,10 +188,10 @@ static struct state_change discard(const struct comparison *c, const struct stat
                                    enum state_effect effect, const char *cause)
 {
     OWNED(text_builder) loss = {0};
-    if (old->is_loaded_table && effect == STATE_RESET)
-        text_append_format(&loss, "the table `%.*s` is loaded again, and loses any rows that are not retained messages",
-                           TEXT_ARGS(old->stream));
-    if (old->is_rebuilt) return (struct state_change){.effect = STATE_KEPT, .note = copy_message(c, &loss)};
+    if (old->has_message_rows)
+        text_append_format(&loss, "the table `%.*s` loses any rows that are not retained messages, because %s",
+                           TEXT_ARGS(old->stream), cause);
+    if (old->is_rebuilt) return (struct state_change){.effect = STATE_KEPT, .loss = copy_message(c, &loss)};
     text_append_format(&loss, "the state of `%.*s` in `%.*s` is %s because %s", TEXT_ARGS(old->name),
                        TEXT_ARGS(old->stream), effect == STATE_RESET ? "reset" : "discarded", cause);
     if (text_is(old->name, "alarm")) text_append_cstr(&loss, "; its active alarms end with `removed`");

@@ -38,6 +38,7 @@ struct state_identity { /* Describes the state of one operator. */
     /* The remaining fields are not serialized. */
     uint64_t equivalent_id; /* The id of another spelling whose state this operator also continues, or 0. */
     bool is_loaded_table;
+    bool has_message_rows; /* A loaded table without a query. Loading restores only the messages that the broker has. */
     uint32_t index; /* Index in the manifest. */
     uint32_t stream_index; /* Index in program.streams. For a table, this is the stream of a reader. */
     uint32_t line, column;
@@ -67,7 +68,7 @@ struct state_change { /* The effect of an update on one operator of the old prog
     const struct state_identity *successor; /* The operator that receives the remaining state, or NULL. */
     /* If there is no successor, the edited operator that receives the events of the reorder buffer, or NULL. */
     const struct state_identity *replacement;
-    const char *loss; /* Describes the discarded state. NULL if the effect is STATE_KEPT. */
+    const char *loss; /* Describes the discarded state, or NULL. With STATE_KEPT, only a reloaded table can have one. */
     const char *note; /* Describes other consequences for the results, or NULL. */
 };
 /* Returns one change per operator of `before`, allocated in `arena`. Equal operators are paired in order. */

@@ -91,6 +91,30 @@ def test_a_table_survives_edits_and_a_takeover_during_loading(plant):
     assert devices.look_up(3, ROWS, ROWS + 1) == [None, None, 6]
 
 
+def test_an_edit_that_empties_a_table_needs_consent(plant):
+    cluster, devices = plant
+    program = RETAINED + RULE % "high"
+    deploy(cluster, program)
+    devices.publish("limit/0", {"tank": 0, "high": 4})
+    assert devices.look_up(0) == [4]
+
+    def put(source, query):
+        spec = {"name": "g", "pipelines": [{"name": "p", "source": source}]}
+        return cluster.api().request("PUT", f"pipeline-groups/g?wait=9&{query}", spec)
+
+    renamed = program.replace("Limits", "Bounds")
+    wait_until(lambda: "the table `Limits` loses" in str(put(renamed, "dry_run=true").json), 60, "the state")
+    other_key = program.replace("Limits, tank", "Limits, high: tank")
+    computed = program.replace('"limit/+")', '"limit/+").emit(tank: tank + 1, high)')
+    for source in renamed, other_key, computed:
+        response = put(source, "allow_duplicates=true")
+        assert (response.status, response.json["code"]) == (409, "confirmation_required"), response
+        assert "the table `Limits` loses any rows that are not retained messages" in str(response.json)
+    assert devices.look_up(0) == [4]
+    put(renamed, "allow_duplicates=true&allow_state_reset=true").require_success()
+    assert devices.look_up(0) == [None]
+
+
 @pytest.mark.parametrize("client", ["native", "paho"])
 def test_a_refresh_deletes_only_rows_that_lost_their_retained_message(plant, client):
     cluster, devices = plant
