@@ -27,40 +27,40 @@ nav:
   - Concepts:
       - concepts/overview.md
       - concepts/guarantees.md
-      - concepts/glossary.md
-  - How-to guides:
-      - how-to/postgresql-grafana.md
-      - how-to/jetstream.md
+  - Tasks:
       - how-to/devices.md
       - how-to/home-assistant.md
-      - how-to/sparkplug.md
-      - how-to/lorawan.md
-      - how-to/webhook.md
-      - how-to/alertmanager.md
-      - how-to/influxdb.md
       - how-to/meters.md
+      - how-to/lorawan.md
       - how-to/test-rules.md
-      - how-to/backtest.md
-      - how-to/recompute.md
-      - how-to/from-sql.md
       - how-to/deploy-rules.md
       - how-to/inspect.md
       - how-to/pause-and-reset.md
       - how-to/sink-outages.md
       - how-to/scale-out.md
   - Operations:
+      - operations/broker.md
+      - operations/monitoring.md
+      - operations/runbooks.md
       - operations/grow.md
       - operations/cluster.md
       - operations/security.md
       - operations/reverse-proxy.md
-      - operations/broker.md
       - operations/sizing.md
       - operations/backup.md
       - operations/upgrade.md
-      - operations/monitoring.md
-      - operations/runbooks.md
-      - operations/readiness.md
-      - operations/readiness-notes.md
+  - Connectors:
+      - reference/connectors/README.md
+      - reference/connectors/mqtt.md
+      - reference/connectors/sparkplug.md
+      - reference/connectors/nats.md
+      - reference/connectors/kafka.md
+      - reference/connectors/logs.md
+      - reference/connectors/postgresql.md
+      - reference/connectors/influxdb.md
+      - reference/connectors/file.md
+      - reference/connectors/http.md
+      - reference/connectors/alertmanager.md
   - Reference:
       - VPL:
           - reference/vpl/README.md
@@ -68,9 +68,10 @@ nav:
           - reference/vpl/expressions.md
           - reference/vpl/functions.md
           - reference/vpl/streams.md
-          - reference/vpl/connectors.md
+          - reference/vpl/sources.md
+          - reference/vpl/time.md
+          - reference/vpl/sinks.md
           - reference/vpl/formats.md
-          - reference/vpl/line-protocol.md
           - reference/vpl/windows.md
           - reference/vpl/joins.md
           - reference/vpl/tables.md
@@ -91,28 +92,38 @@ nav:
           - reference/api/monitoring.md
           - reference/api/cluster.md
           - reference/api/worker-api.md
+      - reference/from-sql.md
+      - reference/groups.md
+      - reference/dead-letters.md
+      - reference/files.md
       - reference/cli.md
       - reference/options.md
-      - reference/files.md
+      - reference/errors.md
       - reference/conditions.md
+      - reference/notifications.md
       - reference/metrics.md
       - reference/log-events.md
-      - reference/groups.md
-      - reference/connectors.md
-      - reference/mqtt.md
-      - reference/postgresql.md
-      - reference/logs.md
-      - reference/kafka.md
-      - reference/nats.md
-      - reference/dead-letters.md
-      - reference/http.md
-      - reference/alertmanager.md
-      - reference/errors.md
+      - reference/brokers.md
+      - reference/state-storage.md
+      - reference/access-control.md
+      - reference/proxies.md
+      - reference/guarantee-limits.md
+      - reference/measurements.md
+      - reference/comparison.md
+      - reference/readiness.md
+      - reference/readiness-notes.md
+      - reference/glossary.md
   - Internals:
       - internals/architecture.md
+      - internals/source-layout.md
       - internals/control-protocol.md
-      - internals/compatibility.md
+      - internals/broker-sessions.md
+      - internals/feeds.md
+      - internals/replication.md
+      - internals/state-copies.md
+      - internals/stalled-nodes.md
       - internals/saved-state.md
+      - internals/compatibility.md
       - Decision records:
           - internals/adr/README.md
           - internals/adr/0001-one-binary.md

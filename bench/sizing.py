@@ -1,4 +1,4 @@
-"""Measures the memory, CPU and disk costs listed in docs/operations/sizing.md."""
+"""Measures the memory, CPU and disk costs listed in docs/reference/measurements.md."""
 import json
 import pathlib
 import tempfile

@@ -1,6 +1,7 @@
 """Nexmark's queries q0 to q22 in VPL and in SQL. Times are epoch milliseconds.
 
-The definitions are at https://github.com/nexmark/nexmark. bench/README.md lists the differences."""
+The definitions are at https://github.com/nexmark/nexmark.
+docs/reference/measurements.md lists the differences."""
 from typing import NamedTuple
 
 

@@ -1,4 +1,4 @@
-/* One event of the audit log. docs/operations/security.md describes the fields. */
+/* One event of the audit log. docs/reference/access-control.md describes the fields. */
 #pragma once
 
 #include <stdint.h>

@@ -41,7 +41,7 @@ def documents():
     for page in sorted(page for pattern in GUIDES for page in ROOT.glob(pattern)):
         head, *rest = MARKER.split(page.read_text())
         names, sections = rest[::2], rest[1::2]
-        if page.read_text().count("```events\n") > len(names):
+        if "reference" not in page.relative_to(ROOT).parts and page.read_text().count("```events\n") > len(names):
             sys.exit(f"{page.relative_to(ROOT)}:1: each rule needs its own example; see examples/README.md")
         yield page.relative_to(ROOT), head + "".join(
             name + with_files(text, name) for name, text in zip(names, sections)

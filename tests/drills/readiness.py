@@ -87,8 +87,8 @@ machine. `tests/drills/run readiness` generates it from the latest result of eac
 
 A drill injects a failure into a running cluster and measures the effect. The [guarantees](../concepts/guarantees.md)
 describe the expected behavior. To repeat a drill, run a command such as `tests/drills/run D-W14 --n 300`.
-The [notes on the drills](readiness-notes.md) explain the methods, and describe tests that were run by hand,
-such as [90 minutes of sustained load](readiness-notes.md#sustained-load).
+The [notes on the drills](readiness-notes.md) explain the methods. [Measurements](measurements.md) has the benchmarks,
+and a run with [90 minutes of sustained load](measurements.md#sustained-load).
 
 ## Summary
 

@@ -258,7 +258,6 @@ RULE_HEADINGS = {
             "syntax",
             "expressions",
             "streams",
-            "connectors",
             "formats",
             "windows",
             "joins",
@@ -268,7 +267,9 @@ RULE_HEADINGS = {
         ],
         r"^## (.*)$",
     ),
-    **dict.fromkeys(["functions", "diagnostics", "limits"], r"\A# (.*)$"),
+    **dict.fromkeys(["functions", "diagnostics", "limits", "sources", "../connectors/sparkplug"], r"\A# (.*)$"),
+    "sinks": r"^##? (Sinks|JSON encoding|Delivery guarantees)$",
+    "../connectors/README": r"^## (Connector types)$",
     "README": r"^## (Command line)$",
 }
 COVERED_ELSEWHERE = {
@@ -291,7 +292,7 @@ def reference_rules():
     for name, pattern in RULE_HEADINGS.items():
         page = REFERENCE / (name + ".md")
         for heading in re.findall(pattern, page.read_text(encoding="utf-8"), re.M):
-            rules[slug(heading)] = page.name
+            rules[slug(heading)] = name + ".md"
     return rules
 
 

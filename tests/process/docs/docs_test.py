@@ -25,6 +25,7 @@ PAGES = [
     ROOT / "deploy/k8s/README.md",
     ROOT / "docker/README.md",
 ]
+FOLDERS = "bench cli common coordinator deploy docker docs editors examples raft tests web worker".split()
 THIS_FILE = "tests/process/docs/docs_test.py"
 BLOCK = re.compile(r"^```\w*\n(.*?)^```$", re.M | re.S)
 
@@ -38,21 +39,42 @@ def commands_with_output(block):
     return re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", block, re.M)
 
 
+@functools.cache
 def anchors(path):
     """Returns the anchors that GitHub generates for the page's headings."""
     text = re.sub(r"^```.*?^```$", "", path.read_text(), flags=re.M | re.S)
     return {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in re.findall(r"^#+ (.+)$", text, re.M)}
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
-def test_links_resolve(page):
-    for target in re.findall(r"\]\(([^)\s]+)\)", BLOCK.sub("", page.read_text())):
-        if "://" in target:
-            continue
-        path, _, anchor = target.partition("#")
-        file = (page.parent / path).resolve() if path else page
-        assert file.exists(), f"{page.name}: {target}"
-        assert not anchor or anchor in anchors(file), f"{page.name}: {target}"
+def resolves(target, page):
+    path, _, anchor = target.partition("#")
+    file = (page.parent / path).resolve() if path else page
+    return file.exists() and (not anchor or anchor in anchors(file))
+
+
+def project_files(*suffixes):
+    paths = [path for name in FOLDERS for path in (ROOT / name).rglob("*")] + [*ROOT.iterdir()]
+    return [path for path in paths if path.suffix in suffixes]
+
+
+def test_links_resolve():
+    links = [
+        (page, target)
+        for page in project_files(".md")
+        for target in re.findall(r"\]\(([^)\s]+)\)", BLOCK.sub("", page.read_text()))
+    ]
+    assert (
+        links and [(page, target) for page, target in links if "://" not in target and not resolves(target, page)] == []
+    )
+
+
+def test_pages_that_messages_and_comments_name_exist():
+    named = [
+        (source, target)
+        for source in project_files(".c", ".h", ".def", ".js", ".yml", ".txt")
+        for target in re.findall(r"\bdocs/[\w/-]+\.md(?:#[\w-]+)?", source.read_text(errors="replace"))
+    ]
+    assert named and [(source, target) for source, target in named if not resolves(target, ROOT / "README.md")] == []
 
 
 def test_site_builds_with_valid_links_and_search_index(tmp_path):
@@ -118,7 +140,6 @@ def test_commands_and_flags_exist(page):
 TESTED_BY = {
     "README.md": {
         "Get started": "tests/process/docs/tutorial_test.py",
-        "Run the demo and the tests": "tests/run.py",
         "Run a cluster with Compose": THIS_FILE,
     },
     "deploy/README.md": dict.fromkeys(["Install the package", "Run a site"], "tests/package/package_test.py"),
@@ -132,15 +153,17 @@ TESTED_BY = {
         ],
         "tests/process/kubernetes/kubernetes_test.py",
     ),
-    "docker/README.md": {"Deploy a rule": "tests/e2e-compose/driver.py"},
+    "docker/README.md": dict.fromkeys(
+        ["Deploy a rule", "Back up with Compose", "Restore with Compose"], "tests/e2e-compose/driver.py"
+    ),
     "docs/reference/api/README.md": {"Example": THIS_FILE},
     "docs/getting-started/dashboard.md": {"Browse topics": THIS_FILE},
     "docs/getting-started/language.md": {"Write and test a rule": "tests/process/cli/cli_test.py"},
-    "docs/how-to/test-rules.md": {"Record the expected output": "tests/process/cli/cli_test.py"},
-    "docs/how-to/backtest.md": {"Run a rule on a CSV file": "tests/process/cli/backtest_test.py"},
-    "docs/how-to/recompute.md": dict.fromkeys(
-        ["Correct the rule", "Replace the wrong rows"], "tests/process/connectors/recompute_test.py"
-    ),
+    "docs/how-to/test-rules.md": {
+        "Record the expected output": "tests/process/cli/cli_test.py",
+        "Run a rule on a CSV file": "tests/process/cli/backtest_test.py",
+        **dict.fromkeys(["Correct the rule", "Replace the wrong rows"], "tests/process/connectors/recompute_test.py"),
+    },
     "docs/how-to/deploy-rules.md": {
         "Deploy to a cluster": "tests/process/cli/cli_test.py",
         "Deploy a rule without a spec file": "tests/process/cli/export_test.py",
@@ -156,10 +179,9 @@ TESTED_BY = {
         ],
         "tests/process/docs/tutorial_test.py",
     ),
-    "docs/operations/backup.md": {
-        **dict.fromkeys(["Create a backup", "Restore a backup"], "tests/process/cluster/backup_test.py"),
-        **dict.fromkeys(["Back up with Compose", "Restore with Compose"], "tests/e2e-compose/driver.py"),
-    },
+    "docs/operations/backup.md": dict.fromkeys(
+        ["Create a backup", "Restore a backup"], "tests/process/cluster/backup_test.py"
+    ),
     "docs/operations/cluster.md": dict.fromkeys(["Start a cluster", "Add or remove coordinators"], THIS_FILE),
     "docs/operations/grow.md": dict.fromkeys(
         [

@@ -1,4 +1,5 @@
-/* Converts the outputs of alarms to the alerts of Alertmanager's API v2 (docs/reference/connectors/alertmanager.md). No I/O. */
+/* Converts the outputs of alarms to the alerts of Alertmanager's API v2. No I/O.
+ * See docs/reference/connectors/alertmanager.md. */
 #pragma once
 
 #include "common/json/value.h"
