@@ -1,4 +1,4 @@
-/* Detects a disk that stops completing the writes of the log (docs/internals/adr/0021-stalled-nodes.md).
+/* Detects a disk that stops completing the writes of the log (docs/internals/stalled-nodes.md).
  *
  * A disk is judged against the other nodes, and not by a fixed limit. A write is overdue only if the others have
  * committed its entries without it. A single node, or a cluster whose disks are all slow, is therefore not overdue.

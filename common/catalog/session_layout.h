@@ -1,4 +1,4 @@
-/* Assigns the subscriptions of a program to sessions (docs/internals/adr/0005-client-id-fencing.md).
+/* Assigns the subscriptions of a program to sessions (docs/internals/broker-sessions.md).
  *
  * A subscription that changes its session is briefly in both, which duplicates inputs. Each version of a pipeline
  * therefore starts from the layout of the last version that ran, and leaves subscriptions in their sessions.

@@ -1,4 +1,4 @@
-/* The stored record of an instance's broker sessions (docs/internals/adr/0005-client-id-fencing.md).
+/* The stored record of an instance's broker sessions (docs/internals/broker-sessions.md).
  *
  * A worker describes the sessions of each version in a session record, and the coordinators store it before that
  * version subscribes. A later version uses the records to unsubscribe, and to drain obsolete sessions and the queues

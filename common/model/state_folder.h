@@ -1,5 +1,5 @@
 /* Recognizes a worker that has started with another state directory than the one that holds its copy of a pipeline's
- * state. Such a copy is not lost, so the pipeline waits for it (docs/internals/adr/0016-state-copies.md).
+ * state. Such a copy is not lost, so the pipeline waits for it (docs/internals/state-copies.md).
  *
  * A folder id is a number that identifies a state directory. It is 0 if the worker has not reported one. */
 #pragma once

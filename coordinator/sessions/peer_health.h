@@ -1,5 +1,5 @@
 /* Detects HTTP paths between coordinators that fail while their Raft connection works, and decides which node gives up
- * a duty (docs/internals/adr/0021-stalled-nodes.md). The evidence is the gossip that this node sends and receives.
+ * a duty (docs/internals/stalled-nodes.md). The evidence is the gossip that this node sends and receives.
  *
  * The functions are pure. All times are monotonic milliseconds. Initialize the struct to zero. */
 #pragma once

@@ -1,4 +1,5 @@
-/* Models which copy of a pipeline's state may run, and which may be deleted (ADR 16). See README.md. */
+/* Models which copy of a pipeline's state may run, and which may be deleted (docs/internals/state-copies.md).
+ * See README.md. */
 c_decl { \#include <stdlib.h>
          static int option(const char *name) { return getenv(name) ? atoi(getenv(name)) : 0; } }
 byte inputs, faults, epochs; /* Bounds of the search. */

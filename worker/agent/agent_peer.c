@@ -1,4 +1,5 @@
-/* Probes other workers at the request of a coordinator that has lost contact with them (docs/internals/adr/0013). */
+/* Probes other workers at the request of a coordinator that has lost contact with them
+ * (docs/internals/control-protocol.md). */
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "worker/agent/agent_internal.h"

@@ -1,4 +1,4 @@
-/* Handles the reports of runners, and decides when a channel may reconnect (ADR 0005).
+/* Handles the reports of runners, and decides when a channel may reconnect (docs/internals/broker-sessions.md).
  *
  * After a connection ends, the pipeline waits until a coordinator confirms its epoch. If no coordinator with a Raft
  * leader is available, the pipeline reconnects only if a broker outage explains the disconnect. If the broker stayed

@@ -1,4 +1,4 @@
-/* The primary's side of state replication (docs/internals/adr/0013). The primary sends a snapshot to a standby on
+/* The primary's side of state replication (docs/internals/replication.md). The primary sends a snapshot to a standby on
  * another worker, followed by every input. Once the standby has caught up, the effects of an input are deferred until
  * the standby acknowledges that input. These effects are outputs, input acknowledgements and responses to injections.
  *

@@ -1,6 +1,6 @@
-/* The standby's side of state replication (docs/internals/adr/0013). A standby is a feed without connections whose
- * engine processes the same records as the primary's. It buffers its outputs until the primary reports their delivery.
- * After a takeover, it publishes the remaining outputs first. Journal recovery uses the same code.
+/* The standby's side of state replication (docs/internals/replication.md). A standby is a feed without connections
+ * whose engine processes the same records as the primary's. It buffers its outputs until the primary reports their
+ * delivery. After a takeover, it publishes the remaining outputs first. Journal recovery uses the same code.
  *
  * The calling thread must have exclusive access to the feed. */
 #pragma once

@@ -1,4 +1,4 @@
-/* The standby's end of the replication connection (docs/internals/adr/0013). It applies incoming records (see
+/* The standby's end of the replication connection (docs/internals/replication.md). It applies incoming records (see
  * standby.h) and responds with the number applied. It runs on the data thread, so an acknowledgement costs one wake-up,
  * one read and one write. A snapshot is loaded on the thread pool if it is large, or in sync mode. */
 #pragma once

@@ -1,5 +1,5 @@
 /* Decides whether a pipeline runs in a feed, which gives it an input log, a queue per sink and a standby
- * (docs/internals/adr/0017-store-and-forward.md). Any other pipeline is direct. It acknowledges an input after its
+ * (docs/internals/feeds.md). Any other pipeline is direct. It acknowledges an input after its
  * outputs, and any worker can run it. */
 #pragma once
 

@@ -1,4 +1,4 @@
-/* Matches the instances of a restored backup to the copies of their state (docs/internals/adr/0016-state-copies.md).
+/* Matches the instances of a restored backup to the copies of their state (docs/internals/state-copies.md).
  *
  * The number of hash shards may have changed after the backup, which replaces all instances. The pipeline then takes
  * that number from the copy of replica 0. Each replica takes its pipeline id, and with it its broker session, from its

@@ -1,4 +1,4 @@
-/* Rolling updates of a pipeline group (docs/internals/adr/0020-check-edits.md). Instances are updated in spec order,
+/* Rolling updates of a pipeline group (docs/internals/architecture.md). Instances are updated in spec order,
  * and each keeps its old program (instance.program) until its step. A step ends when each of its instances runs, waits
  * for a connector or a worker, or fails. The outcome never changes the stored spec or connectors.
  *

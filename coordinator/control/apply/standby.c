@@ -1,4 +1,4 @@
-/* Tracks the standby of each instance with a feed (docs/internals/adr/0013).
+/* Tracks the standby of each instance with a feed (docs/internals/replication.md).
  *
  * The Raft log orders these decisions. After reporting its standby as in sync, the primary publishes no output that it
  * has not replicated, until it learns that the standby was dropped. If the primary's loss is logged first, the standby

@@ -1,5 +1,5 @@
 /* Selects the workers that must check an edit of an instance before it is stored
- * (docs/internals/adr/0020-check-edits.md). */
+ * (docs/internals/control-protocol.md). */
 #pragma once
 
 #include "coordinator/control/state/state.h"

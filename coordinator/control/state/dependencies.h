@@ -1,4 +1,4 @@
-/* Queries on the secrets, files and libraries that workers lack (docs/internals/adr/0013-standby-replication.md).
+/* Queries on the secrets, files and libraries that workers lack (docs/internals/replication.md).
  *
  * A worker checks the dependencies of a pipeline only while it has an assignment for it. A worker without a record may
  * therefore lack them too. A `host` is a carrier or a solo. */

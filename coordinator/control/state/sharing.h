@@ -1,4 +1,4 @@
-/* Queries on shared feeds (docs/internals/adr/0019-shared-feeds.md).
+/* Queries on shared feeds (docs/internals/feeds.md).
  *
  * A carrier is a hidden instance with a generated program. It has the broker session, the state copies, the standby and
  * the placement. Its members are the user's pipelines. They run wherever the carrier runs. A pipeline without a

@@ -1,9 +1,9 @@
 /* A feed is the part of a pipeline that outlives its versions: the input log with its journal and standby, and the
- * inputs that wait for the engine (docs/internals/adr/0018-edits-are-log-records.md). One runner at a time runs on
+ * inputs that wait for the engine (docs/internals/feeds.md). One runner at a time runs on
  * a feed. An edit or a takeover replaces that runner, and the feed continues.
  *
  * In a shared feed, that runner is the carrier, and the pipelines are its members
- * (docs/internals/adr/0019-shared-feeds.md). The feed keeps the last runner of each member, open or not, because that
+ * (docs/internals/feeds.md). The feed keeps the last runner of each member, open or not, because that
  * runner has the member's state. A member does not keep its feed alive, so it must close before its carrier.
  *
  * Every runner is built with a feed of its own, which it gives up if it joins another. A feed belongs to the thread

@@ -1,5 +1,5 @@
 /* The input queue holds the inputs that arrive while an engine is paused, loads a table or cannot keep up
- * (docs/internals/adr/0017-store-and-forward.md). A feed stores each input once, and every pipeline that is behind has
+ * (docs/internals/feeds.md). A feed stores each input once, and every pipeline that is behind has
  * its own cursor. A primary, a standby and a replay all maintain the input queue and the cursors. cursor.c moves them.
  */
 #include "worker/runtime/input/input_queue.h"
