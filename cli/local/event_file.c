@@ -140,6 +140,25 @@ static int check_csv_columns(const struct event_file *file)
     return 0;
 }
 
+/* Without topics, the rows of all devices would share one key, or find no row in a table. */
+static int check_topics(const struct event_file *file, const struct event_file_flags *flags,
+                        const struct program *program)
+{
+    const struct event_input *input = &file->reader.input;
+    bool is_json = text_starts_with(event_reader_peek(&file->reader), "{");
+    bool is_export =
+        input->is_csv || (is_json && flags->columns[COLUMN_TIME] != NULL && file->columns.recording == RECORDING_NONE);
+    bool has_state = program->tables_count > 0;
+    for (uint32_t i = 0; i < program->streams_count; i++) has_state |= program_stream_is_stateful(&program->streams[i]);
+    if (!is_export || !has_state || !program->reads_topic) return 0;
+    if (flags->columns[COLUMN_TOPIC] != NULL || file->columns.names[COLUMN_TOPIC].length > 0) return 0;
+    fprintf(stderr,
+            "perun %s: the rule calls topic(), but %s has no topics; add a column with each row's whole topic and "
+            "select it with --topic-column NAME, or pass --topic-column='' to run with a null topic\n",
+            input->command, input->path);
+    return ERR_INVALID;
+}
+
 /* The topic was not part of the published payload, so it becomes a field only if the program reads that field. */
 static void omit_topic_field(struct event_file *file, const struct program *program)
 {
@@ -184,7 +203,7 @@ int event_file_open(struct event_file *out, struct event_input input, const stru
     int rc = event_reader_open(&out->reader, &input);
     if (rc != 0) return rc;
     select_columns(out, flags, program);
-    if (input.is_csv && check_csv_columns(out) != 0) return ERR_INVALID;
+    if ((input.is_csv && check_csv_columns(out) != 0) || check_topics(out, flags, program) != 0) return ERR_INVALID;
     if (!out->has_arrival_times &&
         (flags->time_unit != NULL || flags->time_format != NULL || flags->time_zone != NULL)) {
         fprintf(stderr, "perun %s: --time-unit, --time-format and --time-zone require --time\n", input.command);

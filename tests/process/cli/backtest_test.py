@@ -160,6 +160,19 @@ def test_an_export_without_arrival_times_is_reported(tmp_path, flags):
     assert (b"name it with --time" in result.stderr) == (not flags), result
 
 
+@pytest.mark.parametrize(
+    "name, content, flags",
+    [("e.csv", "ts,v\n1,90\n2,10\n", []), ("e.ndjson", '{"ts":1,"v":90}\n{"ts":2,"v":10}\n', ["--time", "ts"])],
+)
+@pytest.mark.parametrize("key", ["topic(1)", "lower(topic())"])
+def test_an_export_without_topics_does_not_mix_the_devices(tmp_path, name, content, flags, key):
+    alarm = f".partition_by({key}).alarm(when: v > 80)"
+    result = backtest(tmp_path, name, content, *flags, operators=alarm)
+    assert result.returncode != 0 and not result.stdout and b"--topic-column NAME" in result.stderr, result
+    result = backtest(tmp_path, name, content, *flags, "--topic-column=", operators=alarm)
+    assert outputs(result, "transition") == [("raised",), ("cleared",)], result
+
+
 def test_strings_before_the_first_number_are_reported(tmp_path):
     rows = "ts,v\n1,unknown\n2,unknown\n3,7\n4,8\n5,unknown\n"
     result = backtest(tmp_path, "e.csv", rows, operators=".window(1h).aggregate(v: max(v))")
