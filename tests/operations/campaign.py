@@ -99,10 +99,13 @@ class Campaign:
             assert self.cluster.now() < deadline, f"no progress for {TIMEOUT_S} s: {problem}"
             yield 0.25
 
+    def wait_drained(self, find_problem):
+        """A backlog may take long to drain, so each change of the problem restarts the timeout."""
+        while problem := find_problem():
+            yield from self.wait(lambda p=problem: find_problem() == p and p)
+
     def wait_results(self, pipeline, last_input):
-        """A backlog may take long to drain, so each change of the first missing result restarts the timeout."""
-        while problem := self.result_problem(pipeline, last_input):
-            yield from self.wait(lambda p=problem: self.result_problem(pipeline, last_input) == p and p)
+        yield from self.wait_drained(lambda: self.result_problem(pipeline, last_input))
 
     def quiesce(self, pipeline):
         """Stops the load and waits for all results. The state then equals the oracle's, with its windows still open."""

@@ -635,7 +635,7 @@ def recover_from_discards(test, random, group, server, losers):
     if losers:
         group.stop_load()
     for loser in losers:
-        yield from test.wait(lambda p=loser: not p.oracle.error and test.condition_problem(p))
+        yield from test.wait_drained(lambda p=loser: not p.oracle.error and test.condition_problem(p))
         loser.discarded = loser.oracle.count_undelivered()
         loser.oracle.end_discards()
     group.is_idle = False
