@@ -159,7 +159,7 @@ def test_a_drill_without_limits_does_not_count_as_meeting_them(publication):
 
 def test_the_page_links_each_runbook_once():
     alerts = re.findall(r"^### (Perun\w+)", readiness.RUNBOOKS.read_text(), re.M)
-    linked = re.findall(r"\(runbooks\.md#(\w+)\)", readiness.PAGE.read_text())
+    linked = re.findall(r"\(\.\./operations/runbooks\.md#(\w+)\)", readiness.PAGE.read_text())
     assert sorted(linked) == sorted(alert.lower() for alert in alerts)
 
 
@@ -191,7 +191,7 @@ def test_a_report_replaces_the_results_of_its_own_drills(publication):
 def test_a_run_that_meets_all_limits_mentions_no_missed_limit(publication):
     publication.add(publication.save_report([finished_drill(name, duplicates=41) for name in ALL_DRILLS]))
     rows = publication.add(publication.save_report([finished_drill(name) for name in ALL_DRILLS]))
-    text = re.sub(r"\[[^\]]*\]\(runbooks[^)]*\)", "", publication.page.read_text())
+    text = re.sub(r"\[[^\]]*\]\(\.\./operations/runbooks[^)]*\)", "", publication.page.read_text())
     assert list(rows) == ALL_DRILLS and not re.search(r"\bmiss", text)
     fixed = [line for line in text.splitlines() if line not in rows.values()]
     assert [line for line in fixed if re.search(r"\d (ms|s)\b|\b[0-9a-f]{7,}\b|\d{4}-\d\d", line)] == []
