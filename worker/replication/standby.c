@@ -18,7 +18,6 @@ void standby_start(struct replication *replication)
     journal_close(replication); /* Close the journal of the previous replication connection. */
     standby_stop(replication);
     replication->standby = mem_zalloc(sizeof *replication->standby);
-    buffer_set_copy(&replication->buffer, true);
     replication_notify(replication, STANDBY_STARTED);
     buffer_end_receiving(&replication->buffer);
     replication->outputs_hash = 0;
@@ -112,5 +111,4 @@ void standby_stop(struct replication *replication)
     bytes_buffer_free(&replication->standby->in);
     free(replication->standby);
     replication->standby = NULL;
-    buffer_set_copy(&replication->buffer, false);
 }

@@ -153,6 +153,24 @@ TEST(backlog_is_on_disk_and_an_empty_queue_needs_no_file)
     worker_close(&w);
 }
 
+TEST(only_a_promoted_buffer_reduces_the_disk_share_of_another)
+{
+    struct worker primary, copy;
+    worker_open(&primary, true);
+    worker_open(&copy, true);
+    buffer_promote(&primary.buffer);
+    /* With so little free space, the budget is half of it. Each backlog fits alone. */
+    for (uint64_t period = 0; period < 3; period++)
+        space_update(primary.state_dir, (struct disk_sample){.free = 40 << 20}, period * BUDGET_PATIENCE_MS);
+    fill(&primary, 20000);
+    fill(&copy, 20000);
+    CHECK(!buffer_exceeds_share(&primary.buffer));
+    buffer_promote(&copy.buffer);
+    CHECK(buffer_exceeds_share(&primary.buffer));
+    worker_close(&primary);
+    worker_close(&copy);
+}
+
 TEST(a_large_record_in_a_backlog_can_be_evicted_without_its_neighbors)
 {
     struct worker w;
