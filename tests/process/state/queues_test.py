@@ -248,6 +248,26 @@ def test_burst_that_exceeds_the_buffer_costs_a_healthy_sink_nothing(scene):
     assert (scene.echo.distinct(), scene.lost()) == (2500, 0)
 
 
+def test_takeover_of_a_shared_feed_during_a_burst_costs_a_healthy_sink_nothing(scene):
+    def respond(_request):
+        if primary.is_alive():
+            primary.kill()
+        return 200
+
+    hook = scene.enter(Webhook(respond))
+    scene.cluster.add_connector("hook", "http", {"url": hook.url, "batch": "500"})
+    burst = f'.where(seq == 0).select(parts: range(2500)).unnest(parts).emit(seq: value, padding: "{"x" * 1000}")'
+    sources = {"p": READ + burst + ".to(hook)", "q": READ + ".emit(seq, n: prev(seq))" + ECHO}
+    scene.cluster.deploy("g", {name: {"source": source, "buffer": "1MiB"} for name, source in sources.items()})
+    scene.cluster.wait_standbys("g")
+    placements = scene.cluster.placements_of("g")
+    assert placements["p"]["feed_id"] == placements["q"]["feed_id"] is not None
+    primary = scene.cluster.worker(placements["p"]["worker_id"])
+    scene.source.publish(1).wait_acked()
+    wait_until(lambda: 2499 in (event["seq"] for event in hook.events()), 60, "the newest output", every=0.1)
+    assert (len({event["seq"] for event in hook.events()}), scene.lost()) == (2500, 0)
+
+
 def test_full_buffer_counts_every_discarded_input_across_a_takeover(scene):
     scene.deploy(READ + ".emit(seq, previous: prev(seq))" + ECHO, buffer="1MiB")
     assert scene.cluster.api().post("pipeline-groups/g/pause?wait=9", {}).json["status"] == "paused"
