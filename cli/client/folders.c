@@ -222,7 +222,8 @@ static bool check_identity(const struct reader *r, struct part *rule, const char
         if (strcmp(file->part.name, rule->name) == 0 && strcmp(file->group, group) == 0) other = &file->part;
     if (!text_is_name(text_of(group), LIMIT_NAME_BYTES_MAX)) {
         part_fail(rule, PART_REJECTED,
-                  "'%s' is not a valid group name; pass --group NAME or rename the folder. The name must " NAME_SYNTAX,
+                  "'%s' is not a valid group name; rename the folder, or use perun apply --group NAME. The name "
+                  "must " NAME_SYNTAX,
                   group);
     } else if (!text_is_name(text_of(rule->name), LIMIT_NAME_BYTES_MAX)) {
         part_fail(rule, PART_REJECTED, "'%s' is not a valid pipeline name; rename the file, which must " NAME_SYNTAX,

@@ -140,7 +140,7 @@ def test_group_names(cluster, site, tmp_path):
     errors = apply(cluster, odd, "--group", "plant", status=1).stderr
     assert "a copy.vpl: 'a copy' is not a valid pipeline name; rename the file" in errors
     assert names(cluster) == {"site": ["high", "low"], "plant": ["a", "b"]}
-    assert "'my rules' is not a valid group name; pass --group" in apply(cluster, odd, status=1).stderr
+    assert "'my rules' is not a valid group name; rename the folder" in apply(cluster, odd, status=1).stderr
 
     write(odd, {"a.vpl": rule("a", 2), "sub/a.vpl": rule("d")})
     assert "plant/a is already defined in" in apply(cluster, odd, "--group", "plant", status=1).stderr
