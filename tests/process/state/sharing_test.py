@@ -18,8 +18,8 @@ from tests.harness.strict_proxy import StrictProxy
 from tests.harness.webhook import Webhook
 
 
-def lost(site, name):
-    return sum(c["count"] for c in site.placement(name)["conditions"] if c["type"] == "inputs_lost")
+def lost(site, name, kind="inputs_lost"):
+    return sum(c["count"] for c in site.placement(name)["conditions"] if c["type"] == kind)
 
 
 def lose_sessions(site):
@@ -126,6 +126,58 @@ def test_full_buffer_discards_only_the_inputs_of_the_paused_rule(site):
     wait_until(lambda: lost(site, "b") and len(site.results["b"]) + lost(site, "b") == site.sent, what="the count")
     site.check("b", since=lost(site, "b"))
     assert lost(site, "a") == 0
+
+
+def burst(name, count):
+    """Each message on big/NAME sends `count` results of 1 kB to the connector NAME."""
+    return (
+        f'stream S = E.from(mq, topic: "big/{name}").select(parts: range({count})).unnest(parts)'
+        f'.emit(seq: value, name: "{name}", padding: "{"x" * 1000}").to({name})'
+    )
+
+
+@pytest.mark.parametrize("status", [200, 503], ids=["healthy_sink", "sink_down_and_restart"])
+def test_burst_of_a_neighbor_costs_a_smaller_backlog_nothing(site, status):
+    hook = site.enter_context(Webhook(lambda _: status))
+    site.cluster.add_connector("a", "http", {"url": hook.url, "batch": "500"})
+    site.deploy("b", a=burst("a", 6000), fields={"buffer": "4MiB", "feed": "f"})
+    site.do("pause", "b")
+    site.publish(150, padding="x" * 4000)
+    site.client.publish("big/a", "{}", 1).wait_for_publish()
+    wait_until(lambda: lost(site, "a", "outputs_lost") or len(hook.events()) == 6000, what="the burst", every=0.2)
+    if status != 200:
+        site.client.publish("big/a", "{}", 1).wait_for_publish()
+        site.restart_workers()
+    site.do("resume", "b")
+    site.check("b")
+
+
+def test_full_buffer_discards_the_outputs_of_a_rule_that_cannot_start(tmp_path):
+    def is_counted(name, count):
+        return len({e["seq"] for e in hook.events() if e["name"] == name}) + lost(site, name, "outputs_lost") == count
+
+    is_up, token = False, tmp_path / "secrets" / "token"
+    token.parent.mkdir()
+    token.write_text("secret")
+    with running(tmp_path, workers=1, worker_flags=["--secrets-dir", token.parent]) as site:
+        hook = site.enter_context(Webhook(lambda _: 200 if is_up else 503))
+        site.cluster.add_connector("a", "http", {"url": hook.url, "batch": "500"})
+        site.cluster.add_connector("bad", "http", {"url": hook.url, "batch": "500", "token": "file:token"})
+        programs = {"a": burst("a", 3000), "bad": burst("bad", 3400), "c": rule("c")}
+        site.cluster.deploy("g", {name: {"source": s, "buffer": "4MiB", "feed": "f"} for name, s in programs.items()})
+        site.client.publish("big/bad", "{}", 1)
+        site.publish(1)
+        site.check("c")
+        token.unlink()
+        site.restart_workers()
+        wait_until(lambda: "token" in str(site.placement("bad")["error"]), what="the missing secret")
+        site.client.publish("big/a", "{}", 1)
+        site.cluster.workers[0].process.wait_line("will not reach their sink pipeline=g/bad")
+        site.publish(1)
+        site.check("c")
+        is_up = True
+        token.write_text("secret")
+        wait_until(lambda: is_counted("bad", 3400) and is_counted("a", 3000), 60, "the counts", every=0.1)
 
 
 # ---- Subscriptions ----
