@@ -80,6 +80,10 @@ class Site:
     def backlogs(self, name):
         return self.cluster.api().get(f"pipelines/{name}/p").json.get("backlogs", [])
 
+    def wait_budget(self, name):
+        """A backlog that is larger at the worker's first measurement of the disk keeps its size."""
+        wait_until(lambda: any(each["buffer_percent"] for each in self.backlogs(name)), what="the disk budget")
+
     def count_waiting(self, name):
         return sum(each["records"] for each in self.backlogs(name))
 
@@ -109,9 +113,11 @@ def test_largest_backlogs_lose_their_oldest_results_and_leave_the_reserve(site):
     site = site(440)
     site.deploy("small", "idle", "busy")
     site.queue(25, "small")
+    site.wait_budget("small")
     site.queue(100, "idle")
     assert not any("outputs_lost" in site.conditions(name) for name in site.sources)
     site.queue(150, "busy")
+    wait_until(lambda: "outputs_lost" in site.conditions("idle"), what="the health check of the idle rule")
     site.cluster.workers[0].kill()
     site.cluster.workers[0].start()
     site.queue(100, "busy")
@@ -129,8 +135,8 @@ def test_inputs_of_a_paused_rule_leave_the_reserve_at_full_speed(site):
         for seq in range(900):  # All of them fit into the broker's queue.
             event = {"event_type": "E", "seq": seq, "blob": "x" * 600000}
             source.client.publish("in", json.dumps(event), qos=1)
-            if seq == 10:  # A backlog that is larger at the worker's first measurement of the disk keeps its size.
-                wait_until(lambda: any(each["buffer_percent"] for each in site.backlogs("g")), what="the disk budget")
+            if seq == 10:
+                site.wait_budget("g")
 
         def count_lost():
             return site.conditions("g").get("inputs_lost", {}).get("count", 0)
